@@ -1,14 +1,13 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build test lint setup images rocksdb
+.PHONY: up down ha ha-down clean-data build test lint setup images package
 
 # Where a cluster lives; override with `make up DATA_DIR=…`.
 DATA_DIR ?= /var/lib/xebec
 # Build output outside the clone, so that a new clone does not compile RocksDB again.
 CARGO_TARGET_DIR ?= $(HOME)/.cache/xebec/target
 # RocksDB is compiled once into this folder and linked from there.
-ROCKSDB_LIB_DIR ?= $(HOME)/.cache/xebec/rocksdb
-ROCKSDB_STATIC ?= 1
-export DATA_DIR CARGO_TARGET_DIR ROCKSDB_LIB_DIR ROCKSDB_STATIC
+XEBEC_ROCKSDB_CACHE ?= $(HOME)/.cache/xebec/rocksdb
+export DATA_DIR CARGO_TARGET_DIR XEBEC_ROCKSDB_CACHE
 
 up: setup build images
 	@scripts/up.sh
@@ -28,18 +27,15 @@ clean-data: down
 setup:
 	@scripts/setup.sh
 
-rocksdb: setup
-	@scripts/rocksdb.sh
-
-build: rocksdb
+build: setup
 	@echo "==> Building xebec"
-	@cargo build --profile dist --bin xebec
+	@cargo build --release --locked --bin xebec
 
 images:
 	@scripts/build-example-image.sh "$(CARGO_TARGET_DIR)/xebec-example.tar"
 
-test: rocksdb images
+test: setup images
 	@scripts/test.sh
 
-lint: rocksdb
+lint: setup
 	@scripts/lint.sh

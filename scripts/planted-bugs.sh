@@ -4,6 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target="${CARGO_TARGET_DIR:-target}"
-cargo build --release -p chaos
+cargo build --profile quick --workspace --bin chaos
 scripts/build-planted-bugs.sh
-exec "$target/release/chaos" planted --program "$target/release/planted-bugs" --data-dir "$target/chaos-planted" "$@"
+exec "$target/quick/chaos" planted --program "$target/quick/planted-bugs" --data-dir "$target/chaos-planted" "$@"

@@ -5,10 +5,10 @@ cd "$(dirname "$0")/.."
 scripts/setup-tests.sh
 echo "==> Building the binary and all tests"
 # In one go, so that both are built from the same dependencies.
-cargo build --release --config .config/quick.toml --workspace --lib --bins --tests
+cargo build --profile quick --workspace --lib --bins --tests
 scripts/build-planted-bugs.sh
 if cargo nextest --version >/dev/null 2>&1; then
     # The same targets as above: nothing is compiled again.
-    exec cargo nextest run --release --config .config/quick.toml --workspace --lib --bins --tests --no-fail-fast "$@"
+    exec cargo nextest run --cargo-profile quick --workspace --lib --bins --tests --no-fail-fast "$@"
 fi
-exec cargo test --release --config .config/quick.toml --workspace "$@"
+exec cargo test --profile quick --workspace "$@"

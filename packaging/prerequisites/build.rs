@@ -1,0 +1,47 @@
+//! Names every tool that the build lacks, with the command that installs it, before the long parts begin.
+
+use std::env;
+use std::process::Command;
+
+/// What a tool is called, a shell command that succeeds if it is there, and its packages on Debian and on Fedora.
+const TOOLS: [[&str; 4]; 3] = [
+    [
+        "a C++20 compiler",
+        "echo '#include <span>' | ${CXX:-c++} -std=c++20 -x c++ -E -",
+        "g++",
+        "gcc-c++",
+    ],
+    [
+        "libclang",
+        r#"ls ${LIBCLANG_PATH:-$(llvm-config --libdir) /usr/lib* /usr/lib*/*-linux-* /usr/lib*/llvm*/lib* /usr/local/lib*} |
+           grep -E 'libclang(-[0-9.]+)?\.so'"#,
+        "libclang-dev",
+        "clang-devel",
+    ],
+    [
+        "protoc",
+        r#""${PROTOC:-protoc}" --version"#,
+        "protobuf-compiler",
+        "protobuf-compiler",
+    ],
+];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system != "linux") {
+        println!("cargo::error=Xebec runs on Linux only");
+        return;
+    }
+    let lacks = |[_, test, ..]: &[&str; 4]| {
+        let ran = Command::new("sh").args(["-c", test]).output();
+        !ran.is_ok_and(|ran| ran.status.success())
+    };
+    let missing: Vec<_> = TOOLS.into_iter().filter(lacks).collect();
+    if missing.is_empty() {
+        return;
+    }
+    let column = |at: usize| missing.iter().map(|tool| tool[at]).collect::<Vec<_>>();
+    println!("cargo::error=building Xebec needs {}", column(0).join(", "));
+    println!("cargo::error=on Debian and Ubuntu: apt-get install {}", column(2).join(" "));
+    println!("cargo::error=on Fedora: dnf install {}", column(3).join(" "));
+}
