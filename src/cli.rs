@@ -16,7 +16,7 @@ pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
 
-pub use parse::parse;
+pub use parse::{parse, subcommand};
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -85,7 +85,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "IP")]
     pub advertise_address: Option<IpAddr>,
     /// Name of the Node object [default: the host's name].
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = host_name)]
     pub node_name: Option<String>,
     /// Address of the node, its InternalIP [default: the advertise address].
     #[arg(long, value_name = "IP")]
@@ -120,10 +120,10 @@ pub struct ServerArgs {
     #[arg(long, value_name = "IP")]
     pub cluster_dns: Option<IpAddr>,
     /// Domain under which Services have their names [default: the cluster's, or cluster.local].
-    #[arg(long, value_name = "DOMAIN")]
+    #[arg(long, value_name = "DOMAIN", value_parser = host_name)]
     pub cluster_domain: Option<String>,
     /// Another name or address that the API's certificate is valid for. May be repeated.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name)]
     pub tls_san: Vec<String>,
     /// Also write the admin kubeconfig here (mode 600).
     #[arg(long, value_name = "FILE")]
@@ -183,7 +183,7 @@ pub struct AgentArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Name of the Node object [default: the host's name].
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = host_name)]
     pub node_name: Option<String>,
     /// Address of the node, its InternalIP [default: the address of the default route].
     #[arg(long, value_name = "IP")]
@@ -360,8 +360,19 @@ pub struct StoreArgs {
 
 /// Reads the file at once, so that what is wrong with it is said before anything starts.
 fn scheduler_configuration(file: &str) -> Result<SchedulerConfiguration, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
+    let text = text_file::read(file).map_err(|error| error.to_string())?;
     SchedulerConfiguration::parse(&text).map_err(|error| error.to_string())
+}
+
+/// A name or address that a certificate can hold.
+fn host_name(text: &str) -> Result<String, &'static str> {
+    match text.trim() {
+        name if name.contains('/') => Err("give the name or address alone, not a URL"),
+        name if name.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(name.to_owned()),
+        _ => Err(
+            "a host name has no spaces and only ASCII letters; write others as Punycode (xn--…)",
+        ),
+    }
 }
 
 /// A truth value as Go reads it.
@@ -399,10 +410,11 @@ pub enum LogFormat {
 
 /// A level or a filter. What etcd has above errors ends the process here, and is logged as an error.
 fn log_level(text: &str) -> Result<String, String> {
-    match text {
+    match text.to_lowercase().as_str() {
+        "warning" => Ok("warn".to_owned()),
         "fatal" | "panic" | "dpanic" => Ok("error".to_owned()),
-        "error" | "warn" | "info" | "debug" | "trace" | "off" => Ok(text.to_owned()),
-        filter if filter.contains(['=', ',', '[']) => Ok(filter.to_owned()),
+        level @ ("error" | "warn" | "info" | "debug" | "trace" | "off") => Ok(level.to_owned()),
+        _ if text.contains(['=', ',', '[']) => Ok(text.to_owned()),
         _ => Err("neither a level nor a filter such as info,raft_store=debug".to_owned()),
     }
 }

@@ -1,80 +1,112 @@
-//! The configuration file: YAML with the flags' names, put in front of the command line's flags, so that those win.
+//! The configuration file: YAML with the flags' names. A flag's type decides what its value means, not YAML's guess.
 
-use std::ffi::OsString;
+mod written;
+
+use std::any::TypeId;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Arg, ArgAction, Command};
 use serde_json::{Map, Value};
 
 /// Flags whose one value is a whole list: given twice, the last one counts.
-const WHOLE_LISTS: [&str; 2] = ["allowed-unsafe-sysctls", "controllers"];
+const WHOLE_LISTS: [&str; 3] = ["allowed-unsafe-sysctls", "controllers", "eviction-hard"];
 
-/// Inserts what `--config FILE` holds behind the subcommand. Without that flag the arguments stay as they are.
-pub fn expand(arguments: Vec<OsString>) -> Result<Vec<OsString>> {
-    let Some(file) = file_of(&arguments) else {
-        return Ok(arguments);
-    };
-    let flags = flags_of(read(&file)?)
-        .with_context(|| format!("in the configuration file {}", file.display()))?;
-    let after_subcommand = 2.min(arguments.len());
-    let mut expanded = arguments;
-    expanded.splice(
-        after_subcommand..after_subcommand,
-        flags.into_iter().map(OsString::from),
-    );
-    Ok(expanded)
+/// What a file says, as flags of `command`.
+pub fn flags(file: &Path, command: &Command) -> Result<Vec<String>> {
+    flags_of(read(file, command)?, command).with_context(|| place(file))
 }
 
 /// The names and values of a file.
-pub fn read(file: &Path) -> Result<Map<String, Value>> {
-    let text = std::fs::read_to_string(file)
+pub fn read(file: &Path, command: &Command) -> Result<Map<String, Value>> {
+    let text = text_file::read(file)
         .with_context(|| format!("cannot read the configuration file {}", file.display()))?;
-    parse(&text).with_context(|| format!("in the configuration file {}", file.display()))
+    parse(&text, command).with_context(|| place(file))
+}
+
+fn place(file: &Path) -> String {
+    format!("in the configuration file {}", file.display())
 }
 
 /// The names and values of a file's text.
-pub fn parse(text: &str) -> Result<Map<String, Value>> {
-    let document: Value = if text.trim().is_empty() {
+pub fn parse(text: &str, command: &Command) -> Result<Map<String, Value>> {
+    let typed: Value = if text.trim().is_empty() {
         Value::Null
     } else {
         serde_saphyr::from_str(text).context("this is not YAML")?
     };
-    match document {
-        Value::Null => Ok(Map::new()),
-        Value::Object(entries) => Ok(entries),
+    let entries = match &typed {
+        Value::Null => return Ok(Map::new()),
+        Value::Object(entries) => entries,
         _ => bail!("expected `flag: value` lines"),
+    };
+    // A scalar with a tag is no text; it means what its tag says.
+    let written = written::as_written(text, &typed).unwrap_or_else(|_| typed.clone());
+    let mut found = Map::new();
+    for (key, value) in entries {
+        let name = key.trim_start_matches('-').to_lowercase().replace('_', "-");
+        let value = match find(command, &name) {
+            Some(flag) => meant(flag, value, &written[key]),
+            None => value.clone(),
+        };
+        ensure!(found.insert(name, value).is_none(), "{key} is set twice");
+    }
+    Ok(found)
+}
+
+fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    let mut flags = command.get_arguments();
+    flags.find(|flag| {
+        flag.get_long() == Some(name) || flag.get_all_aliases().unwrap_or_default().contains(&name)
+    })
+}
+
+/// What a value means to its flag.
+fn meant(flag: &Arg, typed: &Value, written: &Value) -> Value {
+    if let (Value::Array(typed), Value::Array(written)) = (typed, written) {
+        let items = typed.iter().zip(written);
+        return items
+            .map(|(typed, written)| meant(flag, typed, written))
+            .collect();
+    }
+    let Some(text) = written.as_str() else {
+        return typed.clone();
+    };
+    let kind = flag.get_value_parser().type_id();
+    let is_switch = kind == TypeId::of::<bool>() || !flag.get_action().takes_values();
+    // In etcd's file a number is a time in nanoseconds.
+    let is_time = flag
+        .get_value_names()
+        .is_some_and(|names| names[0] == "DURATION");
+    let is_text = !is_time && (kind == TypeId::of::<String>() || kind == TypeId::of::<PathBuf>());
+    match text.to_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" | "1" if is_switch => true.into(),
+        "false" | "no" | "n" | "off" | "0" if is_switch => false.into(),
+        // This word leaves any flag out.
+        "false" => typed.clone(),
+        word if !flag.get_possible_values().is_empty() => word.into(),
+        _ if is_text => text.into(),
+        digits => digits
+            .parse::<u64>()
+            .ok()
+            .filter(|_| !typed.is_string())
+            .map_or_else(|| typed.clone(), Value::from),
     }
 }
 
-fn file_of(arguments: &[OsString]) -> Option<PathBuf> {
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let text = argument.to_string_lossy();
-        if text == "--config" {
-            return rest.next().map(PathBuf::from);
-        }
-        if let Some(file) = text.strip_prefix("--config=") {
-            return Some(Path::new(file).to_owned());
-        }
-    }
-    None
-}
-
-fn flags_of(entries: Map<String, Value>) -> Result<Vec<String>> {
+fn flags_of(entries: Map<String, Value>, command: &Command) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     for (name, value) in entries {
         match value {
             Value::Array(items) if WHOLE_LISTS.contains(&name.as_str()) => {
-                let words = items.iter().map(|item| match item {
-                    Value::String(word) => Ok(word.as_str()),
-                    _ => bail!("{name}: expected names"),
-                });
-                flags.push(format!(
-                    "--{name}={}",
-                    words.collect::<Result<Vec<_>>>()?.join(",")
-                ));
+                let words: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
+                let words = words.with_context(|| format!("{name}: expected names"))?;
+                flags.push(format!("--{name}={}", words.join(",")));
             }
             Value::Array(items) => {
+                let takes_one = |flag: &Arg| !matches!(flag.get_action(), ArgAction::Append);
+                let too_many = items.len() > 1 && find(command, &name).is_some_and(takes_one);
+                ensure!(!too_many, "{name}: expected one value, not a list");
                 for item in items {
                     flags.extend(flag(&name, &item)?);
                 }
@@ -101,36 +133,31 @@ mod tests {
 
     #[test]
     fn entries_become_flags() {
-        let check = |text: &str, expect: &[&str]| {
-            let flags = parse(text).and_then(flags_of);
-            assert_eq!(flags.unwrap(), expect, "{text}");
-        };
-        check("", &[]);
-        check("# nothing\n", &[]);
-        check(
-            "https-port: 7443\nnode-name: a\n",
-            &["--https-port=7443", "--node-name=a"],
-        );
-        check(
-            "disable-agent: true\ntls-san: [a, b]",
-            &["--disable-agent", "--tls-san=a", "--tls-san=b"],
-        );
-        check("disable-agent: false", &[]);
-        check(
-            "controllers: ['*', -nodeipam]",
-            &["--controllers=*,-nodeipam"],
-        );
-        check("controllers: '*'", &["--controllers=*"]);
-    }
-
-    #[test]
-    fn what_is_no_flag_is_named() {
-        let flags = |text| parse(text).and_then(flags_of);
-        let error = flags("node: {name: a}").unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "node: expected a value or a list of values"
-        );
-        assert!(flags("- a").is_err());
+        let server = crate::cli::subcommand("server");
+        #[rustfmt::skip]
+        let cases = [
+            ("", ""),
+            ("# nothing\n", ""),
+            ("https-port: 7443\nnode-name: a\n", "--https-port=7443 --node-name=a"),
+            ("disable-agent: true\ntls-san: [a, 1.10]", "--disable-agent --tls-san=a --tls-san=1.10"),
+            ("disable-agent: false\nself-fence: 0\njoin: false", ""),
+            ("disable-agent: 'Yes'\nself-fence: 1", "--disable-agent --self-fence"),
+            ("controllers: ['*', -nodeipam]", "--controllers=*,-nodeipam"),
+            ("controllers: '*'", "--controllers=*"),
+            ("eviction-hard: [pid.available<5, nodefs.available<1%]", "--eviction-hard=pid.available<5,nodefs.available<1%"),
+            ("node-name: no\nlog-level: off", "--node-name=no --log-level=off"),
+            ("node-name: 007\ndata-dir: 1e3", "--node-name=007 --data-dir=1e3"),
+            ("HTTPS_PORT: '7443'\n--kubelet-port: 10_250", "--https-port=7443 --kubelet-port=10250"),
+            ("https-port: 0443\nproxy-mode: IPTables", "--https-port=443 --proxy-mode=iptables"),
+            ("node-name: a\nnode_name: b", "node_name is set twice"),
+            ("node-name: [a, b]", "node-name: expected one value, not a list"),
+            ("node: {name: a}", "node: expected a value or a list of values"),
+            ("- a", "expected `flag: value` lines"),
+        ];
+        for (text, expect) in cases {
+            let flags = parse(text, &server).and_then(|entries| flags_of(entries, &server));
+            let found = flags.map_or_else(|error| error.to_string(), |flags| flags.join(" "));
+            assert_eq!(found, expect, "{text}");
+        }
     }
 }

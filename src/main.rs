@@ -8,6 +8,7 @@ mod join_token;
 mod logging;
 mod machine;
 mod masters;
+mod pem_file;
 mod process;
 
 use std::process::ExitCode;

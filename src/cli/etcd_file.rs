@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value};
 
+use super::subcommand;
 use crate::config_file;
 
 /// A section of the file, a name in it, and the flag that it is.
@@ -50,7 +51,7 @@ pub struct Entry {
 
 /// What a file says, in its order; names without a value are left out.
 pub fn read(path: &Path) -> Result<Vec<Entry>> {
-    entries(config_file::read(path)?)
+    entries(config_file::read(path, &subcommand("store"))?)
         .with_context(|| format!("in the configuration file {}", path.display()))
 }
 
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     fn found(text: &str) -> String {
-        let document = config_file::parse(text).and_then(entries);
+        let document = config_file::parse(text, &subcommand("store")).and_then(entries);
         match document {
             Ok(entries) => {
                 let line = |entry: &Entry| format!("{}={}", entry.name, entry.value);
@@ -154,7 +155,9 @@ mod tests {
     #[test]
     fn numbers_are_known_as_such() {
         let check = |text: &str, expect: bool| {
-            let entries = config_file::parse(text).and_then(entries).unwrap();
+            let entries = config_file::parse(text, &subcommand("store"))
+                .and_then(entries)
+                .unwrap();
             assert_eq!(entries[0].number, expect, "{text}");
         };
         check("watch-progress-notify-interval: 5000000000", true);

@@ -1,10 +1,11 @@
 //! From the process's arguments, environment and files to the command: nothing else reads them.
 
 use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory, Parser};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 
 use super::etcd_line::Line;
 use super::known_flags::KnownFlags;
@@ -24,16 +25,53 @@ pub fn parse(
     if arguments.get(1).is_some_and(|command| command == STORE) {
         return parse_store(arguments, environment);
     }
-    Ok(Cli::parse_from(config_file::expand(arguments)?))
+    let name = arguments.get(1).and_then(|name| name.to_str());
+    match (name, file_of(&arguments)) {
+        (Some("server" | "agent"), Some(file)) => {
+            Ok(Cli::from_arg_matches(&with_file(arguments, 1, &file)?)?)
+        }
+        _ => Ok(Cli::parse_from(arguments)),
+    }
+}
+
+/// The flags of a subcommand that exists.
+pub fn subcommand(name: &str) -> clap::Command {
+    let found = Cli::command().find_subcommand(name).cloned();
+    found.expect("callers name a subcommand")
+}
+
+fn file_of(arguments: &[OsString]) -> Option<PathBuf> {
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        let text = argument.to_string_lossy();
+        if text == "--config" {
+            return rest.next().map(PathBuf::from);
+        }
+        if let Some(file) = text.strip_prefix("--config=") {
+            return Some(file.into());
+        }
+    }
+    None
+}
+
+/// Puts the file's flags behind the subcommand at `place`, so that those of the command line win.
+fn with_file(mut arguments: Vec<OsString>, place: usize, file: &Path) -> Result<ArgMatches> {
+    let flags = config_file::flags(file, &subcommand(&arguments[place].to_string_lossy()))?;
+    let behind = place + 1;
+    arguments.splice(behind..behind, flags.iter().map(OsString::from));
+    let source = |name: &str| {
+        let sets = |flag: &String| flag[2..].split('=').next() == Some(name);
+        flags.iter().any(sets).then(|| file.display().to_string())
+    };
+    let matches = Cli::command().try_get_matches_from(arguments);
+    Ok(matches.unwrap_or_else(|error| refuse(&error, source)))
 }
 
 fn parse_store(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli> {
-    let command = Cli::command();
-    let command = command.find_subcommand(STORE);
-    let known = KnownFlags::of(command.context("clap knows the subcommand")?);
+    let known = KnownFlags::of(&subcommand(STORE));
     let mut arguments = arguments.into_iter();
     let mut expanded: Vec<OsString> = arguments.by_ref().take(2).collect();
     let line = Line::read(&known, arguments, environment)?;
@@ -45,17 +83,17 @@ fn parse_store(
             }
             Ok(cli)
         }
-        Err(error) => refuse(&line, &error),
+        Err(error) => refuse(&error, |name| line.source(name).map(ToString::to_string)),
     }
 }
 
 /// As clap does, but says as well where the value was set, if that was not on the command line.
-fn refuse(line: &Line, error: &clap::Error) -> ! {
+fn refuse(error: &clap::Error, source: impl Fn(&str) -> Option<String>) -> ! {
     let argument = error.get(ContextKind::InvalidArg);
     if let Some(ContextValue::String(argument)) = argument {
         let name = argument.trim_start_matches("--");
         let name = name.split([' ', '[', '=']).next().unwrap_or(name);
-        if let Some(source) = line.source(name) {
+        if let Some(source) = source(name) {
             eprintln!("note: --{name} was set by {source}");
         }
     }

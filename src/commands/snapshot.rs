@@ -14,6 +14,7 @@ use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::cli::snapshot::{
     FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
+use crate::pem_file;
 
 pub async fn run(args: SnapshotArgs) -> Result<()> {
     match args.command {
@@ -82,15 +83,18 @@ async fn connect(args: &SaveArgs) -> Result<Channel> {
 }
 
 fn tls(args: &SaveArgs) -> Result<ClientTlsConfig> {
-    let read =
-        |path: &Path| fs::read(path).with_context(|| format!("cannot read {}", path.display()));
     let mut tls = ClientTlsConfig::new();
     match &args.cacert {
-        Some(ca) => tls = tls.ca_certificate(Certificate::from_pem(read(ca)?)),
+        Some(ca) => {
+            tls = tls.ca_certificate(Certificate::from_pem(pem_file::authorities((
+                "cacert", ca,
+            ))?))
+        }
         None => bail!("an https endpoint needs --cacert"),
     }
     if let (Some(cert), Some(key)) = (&args.cert, &args.key) {
-        tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
+        let (cert, key) = pem_file::identity(("cert", cert), ("key", key))?;
+        tls = tls.identity(Identity::from_pem(cert, key));
     }
     Ok(tls)
 }

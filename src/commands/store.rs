@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::StoreArgs;
 use crate::cli::etcd_line::Heard;
 use crate::cli::state::duration;
-use crate::logging;
 use crate::process::{StopSignals, notify_ready, notify_stopping};
+use crate::{logging, pem_file};
 
 /// Above it, a write would not fit into one message between members: a leader could log what no follower takes.
 const LARGEST_MAX_REQUEST_BYTES: usize = raft_store::limits::PEER_FRAME_BYTES / 2;
@@ -28,6 +28,13 @@ pub async fn run(args: StoreArgs) -> Result<()> {
     let auto_compaction = args.state.auto_compaction()?;
     let corrupt_check = args.state.corrupt_check()?;
     let (config, options) = configure(&args)?;
+    if config
+        .listen_peer_urls
+        .iter()
+        .any(|url| url.starts_with("https://"))
+    {
+        check_peer_files(&config.peer_tls)?;
+    }
     if args.state.force_new_cluster {
         let path = config.data_dir.clone();
         tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&path)).await??;
@@ -216,6 +223,10 @@ fn tls(args: &StoreArgs) -> Result<Option<Arc<rustls::ServerConfig>>> {
         }
         return Ok(None);
     };
+    pem_file::identity(("cert-file", &cert_file), ("key-file", &key_file))?;
+    if let Some(file) = &args.trusted_ca_file {
+        pem_file::authorities(("trusted-ca-file", file))?;
+    }
     let files = TlsFiles {
         cert_file,
         key_file,
@@ -224,6 +235,16 @@ fn tls(args: &StoreArgs) -> Result<Option<Arc<rustls::ServerConfig>>> {
         client_cert_auth: args.client_cert_auth || args.trusted_ca_file.is_some(),
     };
     Ok(Some(files.server_config()?))
+}
+
+fn check_peer_files(tls: &raft_store::PeerTls) -> Result<()> {
+    if let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) {
+        pem_file::identity(("peer-cert-file", cert), ("peer-key-file", key))?;
+    }
+    if let Some(file) = &tls.trusted_ca_file {
+        pem_file::authorities(("peer-trusted-ca-file", file))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub const FILE: &str = "token";
 /// The token; made if there is none.
 pub fn read_or_create(server: &Path) -> Result<JoinToken> {
     let path = server.join(FILE);
-    match std::fs::read_to_string(&path) {
+    match text_file::read(&path) {
         Ok(text) => text
             .parse()
             .with_context(|| format!("{} holds no token", path.display())),

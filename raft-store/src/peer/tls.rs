@@ -2,12 +2,12 @@
 //! without a restart.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -62,6 +62,12 @@ fn parse(url: &str) -> io::Result<(bool, &str)> {
     }
 }
 
+fn pem<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, pem::Error>) -> io::Result<T> {
+    let text = text_file::read(path).map_err(pem::Error::Io);
+    let parsed = text.and_then(|text| parse(text.as_bytes()));
+    parsed.map_err(|error| invalid(format!("cannot read {}: {error}", path.display())))
+}
+
 impl PeerTls {
     fn identity(&self) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
         let (Some(certificate), Some(key)) = (&self.cert_file, &self.key_file) else {
@@ -69,13 +75,10 @@ impl PeerTls {
                 "https between members needs --peer-cert-file and --peer-key-file",
             ));
         };
-        let failed = |path: &PathBuf, error: rustls::pki_types::pem::Error| {
-            invalid(format!("cannot read {}: {error}", path.display()))
-        };
-        let chain = CertificateDer::pem_file_iter(certificate)
-            .and_then(Iterator::collect)
-            .map_err(|error| failed(certificate, error))?;
-        let key = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, error))?;
+        let chain = pem(certificate, |text| {
+            CertificateDer::pem_slice_iter(text).collect()
+        })?;
+        let key = pem(key, PrivateKeyDer::from_pem_slice)?;
         Ok((chain, key))
     }
 
@@ -87,9 +90,9 @@ impl PeerTls {
             invalid(format!("cannot use {}: {error}", file.display()))
         };
         let mut roots = RootCertStore::empty();
-        let certificates = CertificateDer::pem_file_iter(file).map_err(|error| failed(&error))?;
+        let certificates: Vec<_> =
+            pem(file, |text| CertificateDer::pem_slice_iter(text).collect())?;
         for certificate in certificates {
-            let certificate = certificate.map_err(|error| failed(&error))?;
             roots.add(certificate).map_err(|error| failed(&error))?;
         }
         Ok(Some(Arc::new(roots)))

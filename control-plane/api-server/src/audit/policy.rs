@@ -109,7 +109,7 @@ struct GroupResources {
 
 impl Policy {
     pub(super) fn load(path: &Path) -> Result<Self, AuditError> {
-        let text = std::fs::read_to_string(path).map_err(|source| AuditError::Read {
+        let text = text_file::read(path).map_err(|source| AuditError::Read {
             path: path.to_owned(),
             source,
         })?;

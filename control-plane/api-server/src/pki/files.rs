@@ -29,11 +29,11 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), PkiError> {
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, PkiError> {
-    fs::read_to_string(path).map_err(error("read", path))
+    text_file::read(path).map_err(error("read", path))
 }
 
 pub(crate) fn read_if_there(path: &Path) -> Result<Option<String>, PkiError> {
-    match fs::read_to_string(path) {
+    match text_file::read(path) {
         Ok(text) => Ok(Some(text)),
         Err(source) if source.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(error("read", path)(source)),

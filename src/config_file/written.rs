@@ -1,0 +1,54 @@
+//! A YAML document with its scalars as they were written: `no`, `007` and `1.10` may be names.
+
+use std::fmt;
+
+use serde::de::{
+    Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
+};
+use serde_json::{Map, Value};
+
+/// Reads `text` again, of which YAML made `typed`, with every number and truth value as a string.
+pub fn as_written(text: &str, typed: &Value) -> Result<Value, serde_saphyr::Error> {
+    serde_saphyr::with_deserializer_from_str(text, |document| Shaped(typed).deserialize(document))
+}
+
+/// The parser gives a scalar's text only to a caller who knows that a scalar comes.
+struct Shaped<'a>(&'a Value);
+
+impl<'de> DeserializeSeed<'de> for Shaped<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+        match self.0 {
+            Value::Object(_) => from.deserialize_map(self),
+            Value::Array(_) => from.deserialize_seq(self),
+            Value::Bool(_) | Value::Number(_) => String::deserialize(from).map(Value::String),
+            Value::Null | Value::String(_) => IgnoredAny::deserialize(from).map(|_| self.0.clone()),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Shaped<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list or `name: value` lines")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = from.next_element_seed(Shaped(&self.0[items.len()]))? {
+            items.push(item);
+        }
+        Ok(Value::Array(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+        let mut entries = Map::new();
+        while let Some(name) = from.next_key::<String>()? {
+            let value = from.next_value_seed(Shaped(&self.0[&name]))?;
+            entries.insert(name, value);
+        }
+        Ok(Value::Object(entries))
+    }
+}

@@ -1,0 +1,75 @@
+//! Certificates and keys that flags name, checked before a TLS library sees them: its errors name neither flag nor file.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use rustls::{Error, RootCertStore};
+
+/// A flag's name and the file that it names.
+pub type Named<'a> = (&'a str, &'a Path);
+
+fn read((flag, path): Named<'_>) -> Result<String> {
+    text_file::read(path)
+        .with_context(|| format!("--{flag}: cannot read {} as PEM", path.display()))
+}
+
+fn chain((flag, path): Named<'_>, text: &str) -> Result<Vec<CertificateDer<'static>>> {
+    match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(chain) if !chain.is_empty() => Ok(chain),
+        _ => bail!(
+            "--{flag}: {} holds no whole certificate; one begins with -----BEGIN CERTIFICATE-----",
+            path.display()
+        ),
+    }
+}
+
+/// The text of a file of CAs.
+pub fn authorities(file: Named<'_>) -> Result<String> {
+    let text = read(file)?;
+    let (_, damaged) = RootCertStore::empty().add_parsable_certificates(chain(file, &text)?);
+    ensure!(
+        damaged == 0,
+        "--{}: a certificate in {} is damaged",
+        file.0,
+        file.1.display()
+    );
+    Ok(text)
+}
+
+/// The texts of a certificate and of its key.
+pub fn identity(certificate: Named<'_>, key: Named<'_>) -> Result<(String, String)> {
+    let texts = (read(certificate)?, read(key)?);
+    let chain = chain(certificate, &texts.0)?;
+    let wrong = |(flag, path): Named<'_>, why: &str| anyhow!("--{flag}: {} {why}", path.display());
+    ParsedCertificate::try_from(&chain[0]).map_err(|_| {
+        wrong(
+            certificate,
+            "is damaged, or no certificate of X.509 version 3",
+        )
+    })?;
+    let secret = PrivateKeyDer::from_pem_slice(texts.1.as_bytes()).map_err(|_| {
+        match texts.1.contains("ENCRYPTED") {
+            true => wrong(key, "has a password: remove it with `openssl pkey`"),
+            false => wrong(key, "holds no private key"),
+        }
+    })?;
+    match CertifiedKey::from_der(
+        chain,
+        secret,
+        &rustls::crypto::aws_lc_rs::default_provider(),
+    ) {
+        Ok(_) => Ok(texts),
+        Err(Error::InconsistentKeys(_)) => Err(wrong(
+            key,
+            &format!("is not the key of --{}", certificate.0),
+        )),
+        Err(_) => Err(wrong(
+            key,
+            "is no key of RSA (2048 bits or more), ECDSA or Ed25519",
+        )),
+    }
+}
