@@ -1,4 +1,6 @@
-//! The embedded datastore, behind the trait that the control plane knows. Translation only.
+//! The embedded datastore, behind the trait that the control plane knows.
+
+use std::path::PathBuf;
 
 use api_server::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
@@ -9,14 +11,18 @@ use bytes::Bytes;
 use raft_store as store;
 use tokio::sync::watch;
 
+use crate::masters;
+
 /// A member of the embedded store as the control plane's datastore.
 pub struct EmbeddedStore {
     store: store::Store,
     applied: watch::Receiver<Revision>,
+    /// `DATA_DIR/server`
+    server: PathBuf,
 }
 
 impl EmbeddedStore {
-    pub fn new(store: store::Store) -> Self {
+    pub fn new(store: store::Store, server: PathBuf) -> Self {
         let mut source = store.applied();
         let (sender, applied) = watch::channel(revision(*source.borrow_and_update()));
         tokio::spawn(async move {
@@ -26,7 +32,11 @@ impl EmbeddedStore {
                 }
             }
         });
-        Self { store, applied }
+        Self {
+            store,
+            applied,
+            server,
+        }
     }
 }
 
@@ -256,6 +266,11 @@ impl Store for EmbeddedStore {
             .await
             .map(drop)
             .map_err(error)
+    }
+
+    async fn keep_root_keys(&self) -> Result<(), StoreError> {
+        let kept = masters::keep_bundle(&self.store, &self.server).await;
+        kept.map_err(|error| StoreError::Unavailable(format!("{error:#}")))
     }
 
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError> {

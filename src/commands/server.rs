@@ -178,7 +178,7 @@ async fn start(
     let control_plane = ControlPlane::start(
         control_plane_config(args, identified, &settings),
         pki.clone(),
-        Arc::new(EmbeddedStore::new(store.clone())),
+        Arc::new(EmbeddedStore::new(store.clone(), server.to_owned())),
         leadership(&store),
         living,
         vec![Arc::new(extension), Arc::new(certificates)],

@@ -195,4 +195,10 @@ pub trait Store: Send + Sync + 'static {
 
     /// A lease of `ttl_seconds`, not renewed: the keys attached to it go when it ends.
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError>;
+
+    /// Called before anything is encrypted under the root keys as their file has them now. A store whose backups carry those keys
+    /// saves them here.
+    async fn keep_root_keys(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
 }

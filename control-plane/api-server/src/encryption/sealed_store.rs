@@ -87,6 +87,7 @@ impl SealedStore {
     /// Puts the ring that follows on the one at `ring.revision`. Answers whether that was still the ring.
     pub(super) async fn replace_ring(&self, ring: KeyRing) -> Result<bool, EncryptionError> {
         let roots = roots(&self.0.root_path)?;
+        self.inner().keep_root_keys().await?;
         let replaced = put_ring(self.inner(), &ring, &roots).await?;
         self.refresh().await?;
         Ok(replaced)
