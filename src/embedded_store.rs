@@ -19,10 +19,11 @@ pub struct EmbeddedStore {
     applied: watch::Receiver<Revision>,
     /// `DATA_DIR/server`
     server: PathBuf,
+    versions: masters::Versions,
 }
 
 impl EmbeddedStore {
-    pub fn new(store: store::Store, server: PathBuf) -> Self {
+    pub fn new(store: store::Store, server: PathBuf, versions: masters::Versions) -> Self {
         let mut source = store.applied();
         let (sender, applied) = watch::channel(revision(*source.borrow_and_update()));
         tokio::spawn(async move {
@@ -36,6 +37,7 @@ impl EmbeddedStore {
             store,
             applied,
             server,
+            versions,
         }
     }
 }
@@ -214,6 +216,13 @@ impl Store for EmbeddedStore {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            if let Op::Put { key, .. } = op
+                && let Some(why) = self.versions.forbids(key)
+            {
+                return Err(StoreError::Unavailable(why));
+            }
+        }
         let request = store::TxnRequest {
             compare: txn.compares.into_iter().map(compare).collect(),
             success: txn.then.into_iter().map(operation).collect(),

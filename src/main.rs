@@ -3,6 +3,7 @@
 mod cli;
 mod commands;
 mod config_file;
+mod data_dir;
 mod embedded_store;
 mod join_token;
 mod logging;
@@ -10,6 +11,8 @@ mod machine;
 mod masters;
 mod pem_file;
 mod process;
+mod version;
+mod whole_file;
 
 use std::process::ExitCode;
 

@@ -12,6 +12,7 @@ mod member;
 mod seal;
 mod server_token;
 mod settings;
+mod versions;
 
 pub use bundle::complete as complete_take_over;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
@@ -21,6 +22,7 @@ pub use kept::{adopt, follow as follow_keys, keep_bundle};
 pub use life::{follow as follow_signs, keep_sign};
 pub use member::{Member, await_majority, open, removed, reset, warn_about_two};
 pub use settings::ClusterSettings;
+pub use versions::Versions;
 
 /// The path under which masters join, are listed and removed.
 pub const PATH: &str = "/xebec/masters";

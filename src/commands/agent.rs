@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::AgentArgs;
 use crate::join_token::JoinToken;
 use crate::process::{StopSignals, notify_ready, notify_stopping};
-use crate::{logging, machine};
+use crate::{data_dir, logging, machine};
 
 pub async fn run(args: AgentArgs) -> Result<()> {
     logging::init(&args.log)?;
@@ -17,6 +17,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     let shutdown = CancellationToken::new();
     let config = enroll_config(&args)?;
+    let _used = data_dir::open(&args.data_dir, "agent")?;
     let enrolled = tokio::select! {
         enrolled = node::enroll(config) => enrolled?,
         () = signals.received() => return Ok(()),

@@ -32,6 +32,8 @@ pub struct Member {
     /// Where its API answers, if it lives.
     #[serde(rename = "apiURL")]
     pub api_url: Option<String>,
+    /// Masters of the first release tell none.
+    pub version: Option<String>,
     pub votes: bool,
     pub leads: bool,
 }

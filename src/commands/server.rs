@@ -19,7 +19,7 @@ use crate::cli::{Component, ServerArgs};
 use crate::embedded_store::{EmbeddedStore, fence_of_term};
 use crate::masters::{self, ClusterSettings};
 use crate::process::{StopSignals, notify_ready, notify_stopping};
-use crate::{logging, machine};
+use crate::{data_dir, logging, machine};
 
 /// What the flags leave open, found out.
 struct Identified {
@@ -32,7 +32,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     logging::init(&args.log)?;
     let identified = identify(&args)?;
     let mut signals = StopSignals::install()?;
-    let server = create_data_dir(&args)?;
+    let _used = data_dir::open(&args.data_dir, "server")?;
+    let server = args.data_dir.join("server");
     if args.cluster_reset {
         return masters::reset(&server).await;
     }
@@ -158,6 +159,7 @@ async fn start(
         serve_store(args, identified, &store, tls, lifetime).await?;
     }
     masters::await_majority(&store).await;
+    let versions = masters::Versions::negotiate(&store, &identified.node_name).await?;
     if masters::adopt(&store, server).await? {
         tracing::info!(
             "the cluster's CA or keys were changed while this master was down: taking them over"
@@ -167,6 +169,7 @@ async fn start(
     let living = masters::follow_signs(store.clone());
     let extension = masters::Masters {
         living: living.clone(),
+        versions: versions.clone(),
         store: store.clone(),
         server: server.to_owned(),
     };
@@ -178,7 +181,11 @@ async fn start(
     let control_plane = ControlPlane::start(
         control_plane_config(args, identified, &settings),
         pki.clone(),
-        Arc::new(EmbeddedStore::new(store.clone(), server.to_owned())),
+        Arc::new(EmbeddedStore::new(
+            store.clone(),
+            server.to_owned(),
+            versions,
+        )),
         leadership(&store),
         living,
         vec![Arc::new(extension), Arc::new(certificates)],
@@ -257,18 +264,6 @@ fn identify(args: &ServerArgs) -> Result<Identified> {
         advertise_address,
         node_ip: args.node_ip.unwrap_or(advertise_address),
     })
-}
-
-/// Makes `DATA_DIR/server`.
-fn create_data_dir(args: &ServerArgs) -> Result<PathBuf> {
-    use std::os::unix::fs::DirBuilderExt;
-    let server = args.data_dir.join("server");
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&server)
-        .with_context(|| format!("cannot create the data directory {}", server.display()))?;
-    Ok(server)
 }
 
 /// Raft leadership as the control plane takes it: the fence of the term, while this member leads.

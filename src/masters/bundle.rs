@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use api_server::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
 use serde::{Deserialize, Serialize};
+
+use crate::whole_file::{self, write_private};
 
 /// The files. One that is not there is not handed over; a further one is a further row.
 const FILES: &[&str] = &[
@@ -116,7 +117,7 @@ impl Bundle {
         for (name, content) in &self.0 {
             let path = server.join(name);
             let bytes = hex::decode(content).with_context(|| name.clone())?;
-            write(&path, &bytes).with_context(|| format!("cannot write {}", path.display()))?;
+            write_private(&path, &bytes)?;
         }
         Ok(())
     }
@@ -129,7 +130,7 @@ impl Bundle {
         }
         let path = server.join(TAKING_OVER);
         let text = serde_json::to_vec(&wanted).expect("texts are JSON");
-        write(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
+        write_private(&path, &text)?;
         complete(server)?;
         Ok(true)
     }
@@ -163,14 +164,10 @@ pub fn complete(server: &Path) -> Result<()> {
     };
     for name in ROTATED_FILES {
         let path = server.join("tls").join(name);
-        let written = match wanted.get(name) {
-            Some(text) => write(&path, text.as_bytes()),
-            None => match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            },
-        };
-        written.with_context(|| format!("cannot write {}", path.display()))?;
+        match wanted.get(name) {
+            Some(text) => write_private(&path, text)?,
+            None => whole_file::remove(&path)?,
+        }
     }
     fs::remove_file(&begun).with_context(|| format!("cannot remove {}", begun.display()))
 }
@@ -181,28 +178,6 @@ pub fn knows_ca(pem: &str, hash: &[u8; 32]) -> bool {
     hashes.any(|one| node::pem_key_hash(one.as_bytes()).as_ref() == Ok(hash))
 }
 
-/// Writes a file (mode 600) whole or not at all, with the directories that lead to it.
-pub fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    if let Some(parent) = path.parent() {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(parent)?;
-    }
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    // One that a crash left.
-    let _ = fs::remove_file(&new);
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,9 +186,9 @@ mod tests {
     fn a_bundle_is_written_as_it_was_read() {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for name in ["tls/ca.crt", "tls/ca.key", "tls/etcd/peer-ca.key"] {
-            write(&from.path().join(name), name.as_bytes()).unwrap();
+            write_private(&from.path().join(name), name.as_bytes()).unwrap();
         }
-        write(&from.path().join("admin.kubeconfig"), b"own").unwrap();
+        write_private(&from.path().join("admin.kubeconfig"), b"own").unwrap();
         let bundle = Bundle::read(from.path()).unwrap();
         let bundle = Bundle::from_json(&bundle.to_json()).unwrap();
         bundle.write(to.path()).unwrap();
@@ -237,7 +212,7 @@ mod tests {
             "tls/sa.key",
             "tls/sa-former.key",
         ] {
-            write(&server.join(name), name.as_bytes()).unwrap();
+            write_private(&server.join(name), name.as_bytes()).unwrap();
         }
         let before = Bundle::read(server).unwrap();
         assert!(!before.write_rotated(server).unwrap(), "nothing differs");
@@ -248,7 +223,7 @@ mod tests {
         let after = before.with_rotated(&files);
         // As if it had ended when nothing was written but what is to be.
         let text = serde_json::to_vec(&files).unwrap();
-        write(&server.join(TAKING_OVER), &text).unwrap();
+        write_private(&server.join(TAKING_OVER), &text).unwrap();
         complete(server).unwrap();
         assert_eq!(Bundle::read(server).unwrap(), after);
         assert!(!server.join(TAKING_OVER).exists() && !after.write_rotated(server).unwrap());

@@ -31,6 +31,7 @@ pub struct Masters {
     /// `DATA_DIR/server`
     pub server: PathBuf,
     pub living: LivingMasters,
+    pub versions: super::Versions,
 }
 
 #[async_trait]
@@ -79,6 +80,7 @@ impl Masters {
                 "peerURLs": member.peer_urls,
                 "clientURLs": member.client_urls,
                 "apiURL": living.get(&member.name).map(|api| format!("https://{api}")),
+                "version": self.versions.of(&member.name).map(|version| version.to_string()),
                 "votes": self.store.has_vote(member.id),
                 "leads": own.leader == Some(member.id),
             })

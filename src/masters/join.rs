@@ -13,12 +13,13 @@ use kube::config::AuthInfo;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};
 
-use super::bundle::{self, Bundle, knows_ca};
+use super::bundle::{Bundle, knows_ca};
 use super::member::{Member, peer_url};
 use super::settings::Given;
 use super::{kept, seal};
 use crate::cli::ServerArgs;
 use crate::join_token::JoinToken;
+use crate::whole_file::write_private;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
 const FILE: &str = "joined.json";
@@ -121,7 +122,7 @@ impl Joined {
     fn write(&self, server: &Path) -> Result<()> {
         let path = Self::path(server);
         let text = serde_json::to_vec(self).expect("texts are JSON");
-        bundle::write(&path, &text).with_context(|| format!("cannot write {}", path.display()))
+        write_private(&path, &text)
     }
 
     fn bootstrap(self) -> Bootstrap {

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use control_plane::LivingMasters;
 use futures::future::join_all;
 use raft_store::{
-    Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, Store, WatchRequest,
-    Watcher,
+    Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store,
+    TxnRequest, WatchRequest, Watcher,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Each master's key is its name below this.
-const PREFIX: &str = "/xebec/masters/";
+pub(super) const PREFIX: &str = "/xebec/masters/";
 /// How long a sign holds, seconds; the store raises what is below its own minimum.
 const TTL_SECONDS: i64 = 2;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
@@ -74,7 +74,13 @@ async fn keep_one(
         lease: *lease,
         ..PutRequest::default()
     };
-    store.put(put).await?;
+    let with_version = TxnRequest {
+        success: [put, super::versions::record(name)]
+            .map(RequestOp::Put)
+            .into(),
+        ..TxnRequest::default()
+    };
+    store.txn(with_version).await?;
     let mut ticks = tokio::time::interval(RENEW_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::bundle;
 use crate::join_token::{BootstrapToken, JoinToken};
+use crate::whole_file::write_private;
 
 /// Where it is kept below `DATA_DIR/server`.
 pub const FILE: &str = "token";
@@ -25,8 +25,7 @@ pub fn read_or_create(server: &Path) -> Result<JoinToken> {
                 ca_hash: node::pem_key_hash(&ca).map_err(anyhow::Error::msg)?,
                 bootstrap: BootstrapToken::random(),
             };
-            bundle::write(&path, format!("{token}\n").as_bytes())
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            write_private(&path, format!("{token}\n").as_bytes())?;
             Ok(token)
         }
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::ServerArgs;
+use crate::whole_file::write_private;
 
 /// Where they are kept below `DATA_DIR/server`.
 pub const FILE: &str = "cluster.json";
@@ -103,8 +104,7 @@ impl ClusterSettings {
         }
         let path = server.join(FILE);
         let text = serde_json::to_vec_pretty(self).expect("texts are JSON");
-        super::bundle::write(&path, &text)
-            .with_context(|| format!("cannot write {}", path.display()))
+        write_private(&path, &text)
     }
 }
 

@@ -1,0 +1,69 @@
+//! The data directory of a master or node: which version used it last, and whether a process uses it now.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+
+use crate::version::{self, Version};
+use crate::whole_file;
+
+/// The folders that Xebec makes in a data directory, each with something that every version leaves in it.
+pub const PARTS: [(&str, &str); 2] = [("server", "tls"), ("agent", "pki")];
+const VERSION: &str = "version";
+/// A process that was killed has ended within this.
+const END_LIMIT: Duration = Duration::from_secs(5);
+
+/// Refuses data whose version is too far from this program's.
+pub fn check(data_dir: &Path) -> Result<()> {
+    for (part, sign) in PARTS {
+        let folder = data_dir.join(part);
+        let last = recorded(&folder)?.or(folder.join(sign).exists().then_some(version::FIRST));
+        if let Some(last) = last {
+            version::check_step(&last, &version::own())
+                .with_context(|| format!("{} was last used by Xebec {last}", folder.display()))?;
+        }
+    }
+    Ok(())
+}
+
+fn recorded(folder: &Path) -> Result<Option<Version>> {
+    let path = folder.join(VERSION);
+    let version = match std::fs::read_to_string(&path) {
+        Ok(text) => text.trim().parse().map_err(anyhow::Error::new),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => Err(error.into()),
+    };
+    version
+        .map(Some)
+        .with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Makes a part's folder and records this version in it. The directory counts as used while the answer is open.
+pub fn open(data_dir: &Path, part: &str) -> Result<File> {
+    let folder = data_dir.join(part);
+    whole_file::private_folder(&folder)?;
+    let used = File::open(data_dir).and_then(|used| used.lock_shared().map(|()| used));
+    let used = used.with_context(|| format!("cannot lock {}", data_dir.display()))?;
+    check(data_dir)?;
+    if recorded(&folder)? != Some(version::own()) {
+        whole_file::write(
+            &folder.join(VERSION),
+            format!("{}\n", version::own()),
+            0o600,
+        )?;
+    }
+    Ok(used)
+}
+
+/// Keeps servers and agents out while the answer is open; an error if one runs there.
+pub fn seize(data_dir: &Path) -> Result<File> {
+    let name = data_dir.display();
+    let directory = File::open(data_dir).with_context(|| format!("cannot open {name}"))?;
+    let (sender, seized) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(directory.lock().map(|()| directory)));
+    let seized = seized.recv_timeout(END_LIMIT);
+    Ok(seized.map_err(|_| anyhow!("a server or agent still runs on {name}: stop it first"))??)
+}

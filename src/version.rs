@@ -1,0 +1,93 @@
+//! Versions of Xebec: which may follow which, and what each one brought that the one before cannot handle. Pure.
+
+use anyhow::{Result, ensure};
+pub use semver::Version;
+
+/// The first release, which records its version nowhere.
+pub const FIRST: Version = Version::new(0, 1, 0);
+
+/// This program's.
+pub fn own() -> Version {
+    Version::parse(env!("CARGO_PKG_VERSION")).expect("cargo has checked it")
+}
+
+/// Refuses a change by more than one minor version, up or down.
+pub fn check_step(from: &Version, to: &Version) -> Result<()> {
+    let (low, high) = (from.min(to), from.max(to));
+    let between = match high.major - low.major {
+        0 if high.minor - low.minor <= 1 => None,
+        0 if from < to => Some((from.major, from.minor + 1)),
+        0 => Some((from.major, from.minor - 1)),
+        1 if high.minor == 0 => None,
+        _ => Some((low.major + 1, 0)),
+    };
+    let (major, minor) = between.unwrap_or_default();
+    ensure!(
+        between.is_none(),
+        "{from} cannot change to {to} in one step: a version reads the data and messages of its neighbours only; go to \
+         {major}.{minor} first"
+    );
+    Ok(())
+}
+
+/// Something in the store that masters before a version cannot read.
+pub struct Format {
+    pub since: Version,
+    pub what: &'static str,
+    pub has_key: fn(&[u8]) -> bool,
+}
+
+/// A master writes one of these only when every master can read it.
+pub const FORMATS: [Format; 1] = [Format {
+    since: Version::new(0, 2, 0),
+    what: "custom resources",
+    has_key: is_custom_resource,
+}];
+
+/// `/registry/GROUP/…`. Two built-in kinds have such keys, too.
+fn is_custom_resource(key: &[u8]) -> bool {
+    let below = key.strip_prefix(b"/registry/").unwrap_or_default();
+    let group = below.split(|byte| *byte == b'/').next().unwrap_or_default();
+    group.contains(&b'.') && !matches!(group, b"apiextensions.k8s.io" | b"apiregistration.k8s.io")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_minor_version_is_skipped() {
+        for (from, to, first) in [
+            ("0.1.0", "0.2.7", None),
+            ("0.2.7", "0.1.0", None),
+            ("0.2.0", "0.2.9", None),
+            ("0.9.0", "1.0.1", None),
+            ("0.1.0", "0.3.0", Some("0.2 first")),
+            ("0.5.0", "0.2.0", Some("0.4 first")),
+            ("0.9.0", "1.1.0", Some("1.0 first")),
+        ] {
+            let refusal = check_step(&from.parse().unwrap(), &to.parse().unwrap()).err();
+            let refusal = refusal.map(|error| error.to_string());
+            let advice = refusal
+                .as_deref()
+                .and_then(|text| text.rsplit("go to ").next());
+            assert_eq!(advice, first, "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn only_custom_resources_wait() {
+        for (key, waits) in [
+            ("/registry/example.com/widgets/a", true),
+            ("/registry/configmaps/a.b/c.d", false),
+            (
+                "/registry/apiextensions.k8s.io/customresourcedefinitions/a.b",
+                false,
+            ),
+            ("/registry/apiregistration.k8s.io/apiservices/v1.", false),
+            ("/xebec/encryption-keys", false),
+        ] {
+            assert_eq!(is_custom_resource(key.as_bytes()), waits, "{key}");
+        }
+    }
+}
