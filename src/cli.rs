@@ -151,6 +151,8 @@ pub struct ServerArgs {
     #[command(flatten)]
     pub audit: audit::AuditArgs,
     #[command(flatten)]
+    pub snapshots: snapshot::ScheduleArgs,
+    #[command(flatten)]
     pub node_loss: node_loss::NodeLossArgs,
     #[command(flatten)]
     pub autoscaling: autoscaling::AutoscalingArgs,

@@ -1,5 +1,6 @@
 //! The `xebec` binary: parses flags, connects the parts, starts and stops the process. No rule of the domain is here.
 
+mod backups;
 mod cli;
 mod commands;
 mod config_file;

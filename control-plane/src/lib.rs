@@ -15,7 +15,7 @@ mod rotation;
 
 pub use config::ControlPlaneConfig;
 pub use control_plane::{ControlPlane, ControlPlaneError, certificates};
-pub use controllers::{AutoscalingOptions, ControllerList};
+pub use controllers::{AutoscalingOptions, ControllerList, Schedule};
 pub use endpoints::LivingMasters;
 pub use leader::Leadership;
 pub use scheduler::Configuration as SchedulerConfiguration;

@@ -1,8 +1,37 @@
-//! The flags of `xebec snapshot`, named as those of etcdctl and etcdutl.
+//! The flags of `xebec snapshot`, named as those of etcdctl and etcdutl, and of scheduled snapshots, named as k3s'.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use control_plane::Schedule;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+/// Snapshots that a master takes by itself.
+#[derive(Args, Debug, Clone)]
+pub struct ScheduleArgs {
+    /// When this master saves a snapshot, in the machine's time zone: five fields of cron, `@daily`, or `@every 6h`.
+    #[arg(long, value_name = "SCHEDULE", default_value = "0 */12 * * *", value_parser = schedule)]
+    pub etcd_snapshot_schedule_cron: Schedule,
+    /// Where it saves them [default: server/snapshots in the data directory].
+    #[arg(long, value_name = "DIR")]
+    pub etcd_snapshot_dir: Option<PathBuf>,
+    /// How many of them it keeps; 0 keeps all.
+    #[arg(long, value_name = "NUMBER", default_value_t = 5)]
+    pub etcd_snapshot_retention: usize,
+    /// Save no scheduled snapshots.
+    #[arg(long)]
+    pub etcd_disable_snapshots: bool,
+}
+
+fn schedule(text: &str) -> anyhow::Result<Schedule> {
+    let schedule = Schedule::parse(text, TimeZone::try_system().unwrap_or(TimeZone::UTC))?;
+    anyhow::ensure!(
+        schedule.after(Timestamp::now()).is_some(),
+        "that time never comes"
+    );
+    Ok(schedule)
+}
 
 /// Backups of the datastore.
 #[derive(Args, Debug, Clone)]

@@ -44,6 +44,7 @@ pub struct Own {
     pub revision: i64,
     pub raft_term: u64,
     pub db_size_bytes: u64,
+    pub snapshots: Option<crate::backups::Report>,
 }
 
 impl Member {

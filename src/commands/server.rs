@@ -19,7 +19,7 @@ use crate::cli::{Component, ServerArgs};
 use crate::embedded_store::{EmbeddedStore, fence_of_term};
 use crate::masters::{self, ClusterSettings};
 use crate::process::{StopSignals, notify_ready, notify_stopping};
-use crate::{data_dir, logging, machine};
+use crate::{backups, data_dir, logging, machine};
 
 /// What the flags leave open, found out.
 struct Identified {
@@ -159,17 +159,15 @@ async fn start(
         serve_store(args, identified, &store, tls, lifetime).await?;
     }
     masters::await_majority(&store).await;
-    let versions = masters::Versions::negotiate(&store, &identified.node_name).await?;
-    if masters::adopt(&store, server).await? {
-        tracing::info!(
-            "the cluster's CA or keys were changed while this master was down: taking them over"
-        );
-        pki.reload()?;
-    }
+    let name = &identified.node_name;
+    let versions = masters::Versions::negotiate(&store, name).await?;
+    catch_up_on_keys(&store, server, &pki).await?;
     let living = masters::follow_signs(store.clone());
+    let (snapshots, saving) = backups::schedule(&args.snapshots, &store, server, name).unzip();
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),
+        snapshots,
         store: store.clone(),
         server: server.to_owned(),
     };
@@ -197,27 +195,37 @@ async fn start(
         tokio::spawn(masters::follow_keys(store.clone(), server.to_owned(), pki));
         start_agent(args, identified, &settings, &control_plane, lifetime)
     };
-    match agent.await {
-        Ok(agent) => {
-            masters::warn_about_two(&store);
-            let port = control_plane.local_address().port();
-            let sign = tokio::spawn(masters::keep_sign(
-                store.clone(),
-                identified.node_name.clone(),
-                SocketAddr::new(identified.advertise_address, port),
-                lifetime.shutdown.clone(),
-            ));
-            Ok(Running {
-                control_plane,
-                agent,
-                sign,
-            })
-        }
+    let agent = match agent.await {
+        Ok(agent) => agent,
         Err(error) => {
             control_plane.shutdown().await;
-            Err(error)
+            return Err(error);
         }
+    };
+    masters::warn_about_two(&store);
+    let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
+    // Not before the store holds the cluster's keys.
+    if let Some(saving) = saving {
+        lifetime
+            .tasks
+            .spawn(stop.clone().run_until_cancelled_owned(saving));
     }
+    let api = SocketAddr::new(identified.advertise_address, port);
+    Ok(Running {
+        control_plane,
+        agent,
+        sign: tokio::spawn(masters::keep_sign(store, name.clone(), api, stop.clone())),
+    })
+}
+
+async fn catch_up_on_keys(store: &Store, server: &Path, pki: &Pki) -> Result<()> {
+    if masters::adopt(store, server).await? {
+        tracing::info!(
+            "the cluster's CA or keys were changed while this master was down: taking them over"
+        );
+        pki.reload()?;
+    }
+    Ok(())
 }
 
 /// Serves etcd's API to clients on other machines that have a certificate of the store's CA.

@@ -1,11 +1,10 @@
 //! `xebec snapshot`: backups saved, looked at and restored.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::TryStreamExt;
 use raft_store::{RestoreOptions, SnapshotStatus, restore, snapshot_status};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use xebec_proto::etcdserverpb as pb;
@@ -14,7 +13,7 @@ use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::cli::snapshot::{
     FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
-use crate::pem_file;
+use crate::{backups, pem_file};
 
 pub async fn run(args: SnapshotArgs) -> Result<()> {
     match args.command {
@@ -31,30 +30,11 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
     }
 }
 
-/// Saves beside the file, checks what came, and only then gives it its name.
 async fn save(args: SaveArgs) -> Result<()> {
     let mut client = MaintenanceClient::new(connect(&args).await?);
     let answer = client.snapshot(pb::SnapshotRequest {}).await;
-    let mut stream = answer.context("the member gives no snapshot")?.into_inner();
-    let mut part = args.file.clone().into_os_string();
-    part.push(".part");
-    let part = Path::new(&part);
-    let cannot = || format!("cannot write {}", part.display());
-    let mut file = File::create(part).with_context(cannot)?;
-    while let Some(message) = stream.message().await.context("the stream broke off")? {
-        file.write_all(&message.blob).with_context(cannot)?;
-    }
-    file.sync_all().with_context(cannot)?;
-    let status = match snapshot_status(part) {
-        Ok(status) => status,
-        Err(error) => {
-            // Nobody must take it for a backup.
-            let _ = fs::remove_file(part);
-            return Err(error).context("what came is not a whole snapshot");
-        }
-    };
-    fs::rename(part, &args.file)
-        .with_context(|| format!("cannot write {}", args.file.display()))?;
+    let stream = answer.context("the member gives no snapshot")?.into_inner();
+    let status = backups::save(&args.file, stream.map_ok(|part| part.blob).err_into()).await?;
     eprintln!(
         "Snapshot saved at {}: revision {}, {}",
         args.file.display(),

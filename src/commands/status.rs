@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api_machinery::human_duration;
 use comfy_table::{Table, presets::NOTHING};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
 
@@ -32,7 +34,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     .context("the API does not answer")?
 }
 
-async fn api(client: &Client) -> Result<String> {
+pub async fn api(client: &Client) -> Result<String> {
     let request = http::Request::get("/readyz").body(Vec::new())?;
     client
         .request_text(request)
@@ -40,14 +42,14 @@ async fn api(client: &Client) -> Result<String> {
         .context("the API is not ready")
 }
 
-async fn nodes(client: &Client) -> Result<Vec<Node>> {
+pub async fn nodes(client: &Client) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client.clone())
         .list(&Default::default())
         .await;
     Ok(nodes.context("the API does not list nodes")?.items)
 }
 
-fn is_ready(node: &Node) -> bool {
+pub fn is_ready(node: &Node) -> bool {
     let conditions = node
         .status
         .as_ref()
@@ -59,31 +61,49 @@ fn is_ready(node: &Node) -> bool {
 }
 
 /// The masters, and how far the store of each is.
-async fn masters(cluster: &ClusterArgs, client: &Client) -> Result<Table> {
+async fn masters(cluster: &ClusterArgs, client: &Client) -> Result<String> {
     let masters = member::list(client).await?;
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["MASTER", "ROLE", "API", "REVISION", "TERM", "STORE"]);
+    table.load_preset(NOTHING).set_header([
+        "MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT",
+    ]);
     let asked = masters.members.iter().map(|member| async {
         let client = cluster.client_of(member.api_url.as_deref()?).await.ok()?;
         let answer = tokio::time::timeout(MASTER_LIMIT, member::list(&client)).await;
         Some(answer.ok()?.ok()?.own)
     });
     let answers = futures::future::join_all(asked).await;
+    let mut failures = String::new();
     for (member, own) in masters.members.iter().zip(answers) {
-        let [revision, term, size] = match own {
+        let [revision, term, size, snapshot] = match &own {
             Some(own) => [
                 own.revision.to_string(),
                 own.raft_term.to_string(),
                 format!("{} MB", own.db_size_bytes.div_ceil(1_000_000)),
+                match own.snapshots.as_ref().map(|report| report.last_good) {
+                    Some(Some(taken)) => format!("{} ago", human_duration(taken, Timestamp::now())),
+                    Some(None) => "none yet".to_owned(),
+                    None => "off".to_owned(),
+                },
             ],
-            None => ["<none>", "", ""].map(str::to_owned),
+            None => ["<none>", "", "", ""].map(str::to_owned),
         };
-        let (name, role) = (member.name.clone(), member.role().to_owned());
-        table.add_row([name, role, member.api().to_owned(), revision, term, size]);
+        if let Some(error) = own.and_then(|own| own.snapshots?.error) {
+            failures += &format!("\nThe last snapshot of {} failed: {error}", member.name);
+        }
+        let version = member.version.as_deref().unwrap_or_default();
+        table.add_row([
+            &member.name,
+            member.role(),
+            member.api(),
+            &revision,
+            &term,
+            &size,
+            version,
+            &snapshot,
+        ]);
     }
-    Ok(table)
+    Ok(format!("{table}{failures}"))
 }
 
 async fn show(cluster: &ClusterArgs, client: &Client) -> Result<()> {

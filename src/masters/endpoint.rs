@@ -13,11 +13,13 @@ use http::header::AUTHORIZATION;
 use raft_store::{Error, Member, Store};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use super::bundle::Bundle;
 use super::join::{JoinAnswer, JoinRequest};
 use super::settings::ClusterSettings;
 use super::{PATH, seal};
+use crate::backups;
 use crate::join_token::BootstrapToken;
 
 /// A member that takes no connection within this is not running.
@@ -32,6 +34,8 @@ pub struct Masters {
     pub server: PathBuf,
     pub living: LivingMasters,
     pub versions: super::Versions,
+    /// None if they are turned off.
+    pub snapshots: Option<watch::Receiver<backups::Report>>,
 }
 
 #[async_trait]
@@ -94,6 +98,7 @@ impl Masters {
                 "raftTerm": own.raft_term,
                 "raftAppliedIndex": own.raft_applied_index,
                 "dbSizeBytes": own.db_size,
+                "snapshots": self.snapshots.as_ref().map(|report| report.borrow().clone()),
             },
         })
     }

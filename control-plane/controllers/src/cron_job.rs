@@ -4,7 +4,7 @@
 //! schedules are read and followed in `schedule`.
 
 mod due;
-mod schedule;
+pub(crate) mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;

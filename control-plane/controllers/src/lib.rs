@@ -37,6 +37,7 @@ mod ttl;
 mod ttl_after_finished;
 mod volumes;
 
+pub use cron_job::schedule::{Schedule, ScheduleError};
 pub use names::{ControllerList, InvalidControllerList};
 pub use options::{
     AddressBlock, AutoscalingOptions, InvalidAddressBlock, Options, SignAccountToken,

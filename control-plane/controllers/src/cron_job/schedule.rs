@@ -16,7 +16,7 @@ const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 /// Why a text is no schedule.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub(super) enum ScheduleError {
+pub enum ScheduleError {
     #[error("empty spec string")]
     Empty,
     #[error("expected exactly 5 fields, found {0}: {1:?}")]
@@ -67,13 +67,14 @@ enum Rule {
 
 /// A schedule in a time zone.
 #[derive(Clone, Debug)]
-pub(super) struct Schedule {
+pub struct Schedule {
     rule: Rule,
     zone: TimeZone,
 }
 
 impl Schedule {
-    pub(super) fn parse(text: &str, zone: TimeZone) -> Result<Self, ScheduleError> {
+    /// Reads five fields of cron, `@daily` and its like, or `@every 1h`.
+    pub fn parse(text: &str, zone: TimeZone) -> Result<Self, ScheduleError> {
         let text = text.trim();
         let rule = match text {
             "" => return Err(ScheduleError::Empty),
@@ -98,7 +99,7 @@ impl Schedule {
     }
 
     /// The first time after `from`.
-    pub(super) fn after(&self, from: Timestamp) -> Option<Timestamp> {
+    pub fn after(&self, from: Timestamp) -> Option<Timestamp> {
         let Rule::Fields {
             minute,
             hour,

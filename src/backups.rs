@@ -1,0 +1,117 @@
+//! Scheduled snapshots: each master saves its own member's state, checks it, and keeps the newest few.
+
+mod file;
+mod folder;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use control_plane::Schedule;
+use futures::TryStreamExt;
+use jiff::Timestamp;
+use raft_store::Store;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+pub use file::save;
+use folder::Folder;
+
+use crate::cli::snapshot::ScheduleArgs;
+
+/// The wait after a snapshot that failed, unless the next one is due sooner.
+const RETRY: Duration = Duration::from_secs(300);
+/// Timers follow neither a clock that is set nor a machine that sleeps.
+const LONGEST_WAIT: Duration = Duration::from_secs(600);
+/// A snapshot leaves this much of its disk free: the store may share it.
+const SPARE_BYTES: u64 = 256 << 20;
+
+/// What a master tells of its snapshots.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// When the last one was taken that passed its check.
+    pub last_good: Option<Timestamp>,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+}
+
+/// The report, and the work that keeps it current until it is dropped. None if snapshots are turned off.
+pub fn schedule(
+    args: &ScheduleArgs,
+    store: &Store,
+    server: &Path,
+    name: &str,
+) -> Option<(watch::Receiver<Report>, impl Future<Output = ()> + use<>)> {
+    let folder = Folder {
+        path: args
+            .etcd_snapshot_dir
+            .clone()
+            .unwrap_or_else(|| server.join("snapshots")),
+        prefix: format!("{name}-{:x}-", store.status().cluster_id),
+        retention: args.etcd_snapshot_retention,
+    };
+    let (sender, report) = watch::channel(Report::default());
+    let work = run(
+        args.etcd_snapshot_schedule_cron.clone(),
+        folder,
+        store.clone(),
+        sender,
+    );
+    (!args.etcd_disable_snapshots).then_some((report, work))
+}
+
+async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Sender<Report>) {
+    let last_good = aside(&folder, Folder::last_good).await.unwrap_or_default();
+    report.send_modify(|report| report.last_good = last_good);
+    // One that was missed while the master was down is due at once.
+    let mut next = schedule.after(last_good.unwrap_or(Timestamp::MAX).min(Timestamp::now()));
+    while let Some(due) = next {
+        while let Ok(left) = Duration::try_from(due.duration_since(Timestamp::now())) {
+            tokio::time::sleep(left.min(LONGEST_WAIT)).await;
+        }
+        let error = take(&folder, &store, &report).await.err();
+        let error = error.map(|error| format!("{error:#}"));
+        next = schedule.after(Timestamp::now());
+        if let Some(error) = &error {
+            tracing::error!(error, "a scheduled snapshot failed");
+            next = next.min(Some(Timestamp::now() + RETRY));
+        }
+        report.send_modify(|report| report.error = error);
+    }
+}
+
+async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) -> Result<()> {
+    // A master that is cut off would replace its snapshots with copies of one old state.
+    store
+        .read_index()
+        .await
+        .context("this master has no majority")?;
+    let (now, snapshot) = (Timestamp::now(), store.snapshot().await?);
+    let (free, needed) = (
+        aside(folder, Folder::prepare).await?,
+        snapshot.size + SPARE_BYTES,
+    );
+    ensure!(
+        free >= needed,
+        "{} has {} MiB free, and {} MiB are needed: make room, or set --etcd-snapshot-dir",
+        folder.path.display(),
+        free >> 20,
+        needed >> 20
+    );
+    let file = folder.file(now);
+    let status = save(&file, snapshot.err_into()).await?;
+    tracing::info!(file = %file.display(), revision = status.revision, "saved a snapshot");
+    report.send_modify(|report| report.last_good = Some(now));
+    aside(folder, move |folder| folder.prune(&file)).await
+}
+
+/// The folder may be on a network, and slow.
+async fn aside<T: Send + 'static>(
+    folder: &Folder,
+    work: impl FnOnce(&Folder) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let folder = folder.clone();
+    spawn_blocking(move || work(&folder)).await?
+}

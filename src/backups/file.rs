@@ -1,0 +1,28 @@
+//! One snapshot on its way into a file.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
+use raft_store::{SnapshotStatus, snapshot_status};
+use tokio::task::spawn_blocking;
+
+use crate::whole_file::Draft;
+
+/// Saves beside the file, checks what came, and only then gives it its name: nobody takes half a snapshot for a backup.
+pub async fn save(
+    file: &Path,
+    mut blocks: impl Stream<Item = Result<Bytes>> + Unpin,
+) -> Result<SnapshotStatus> {
+    let file = file.to_owned();
+    let mut draft = spawn_blocking(move || Draft::create(&file, 0o600)).await??;
+    while let Some(block) = blocks.try_next().await.context("the stream broke off")? {
+        draft = spawn_blocking(move || draft.append(&block).map(|()| draft)).await??;
+    }
+    spawn_blocking(move || {
+        let status = snapshot_status(draft.path()).context("what came is not a whole snapshot")?;
+        draft.finish().map(|()| status)
+    })
+    .await?
+}

@@ -1,0 +1,109 @@
+//! The folder of a master's snapshots. Other masters and clusters may share it: each touches only the files with its own prefix.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use crate::whole_file::{self, DRAFT};
+
+/// What follows the prefix.
+const NAME: &str = "%Y-%m-%dT%H%M%SZ.snapshot";
+
+#[derive(Clone)]
+pub struct Folder {
+    pub path: PathBuf,
+    pub prefix: String,
+    /// How many are kept; 0 keeps all.
+    pub retention: usize,
+}
+
+impl Folder {
+    pub fn file(&self, taken: Timestamp) -> PathBuf {
+        self.path
+            .join(format!("{}{}", self.prefix, taken.strftime(NAME)))
+    }
+
+    /// Our files with this ending after their name, the newest first.
+    fn list(&self, ending: &str) -> Result<Vec<(Timestamp, PathBuf)>> {
+        let ours = |entry: std::fs::DirEntry| {
+            let name = entry.file_name().into_string().ok()?;
+            let time = name.strip_prefix(&self.prefix)?.strip_suffix(ending)?;
+            let time = DateTime::strptime(NAME, time).ok()?;
+            Some((TimeZone::UTC.to_timestamp(time).ok()?, entry.path()))
+        };
+        let entries = std::fs::read_dir(&self.path);
+        let entries = entries.with_context(|| format!("cannot read {}", self.path.display()))?;
+        let mut files: Vec<_> = entries.flatten().filter_map(ours).collect();
+        files.sort_by(|a, b| b.cmp(a));
+        Ok(files)
+    }
+
+    /// When the newest one was taken that is whole now.
+    pub fn last_good(&self) -> Result<Option<Timestamp>> {
+        let mut files = self.list("")?.into_iter();
+        let good = files.find(|(_, file)| raft_store::snapshot_status(file).is_ok());
+        Ok(good.map(|(taken, _)| taken))
+    }
+
+    /// Makes the folder and clears what a crash left; answers the free bytes.
+    pub fn prepare(&self) -> Result<u64> {
+        whole_file::private_folder(&self.path)?;
+        for (_, draft) in self.list(DRAFT)? {
+            whole_file::remove(&draft)?;
+        }
+        let disk = rustix::fs::statvfs(&self.path)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Removes the oldest. `latest` stays, also if a wrong clock has given others later names.
+    pub fn prune(&self, latest: &Path) -> Result<()> {
+        let Some(others) = self.retention.checked_sub(1) else {
+            return Ok(());
+        };
+        let files = self
+            .list("")?
+            .into_iter()
+            .filter(|(_, file)| file != latest);
+        files
+            .skip(others)
+            .try_for_each(|(_, file)| whole_file::remove(&file))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_oldest_go() {
+        for (retention, latest, expect) in
+            [(2, 4, &[4, 3][..]), (2, 1, &[4, 1]), (0, 4, &[4, 3, 2, 1])]
+        {
+            let directory = tempfile::tempdir().unwrap();
+            let folder = |prefix: &str| Folder {
+                path: directory.path().to_owned(),
+                prefix: prefix.to_owned(),
+                retention,
+            };
+            let (ours, theirs) = (folder("a-1-"), folder("a-1-1-"));
+            let at = |second| Timestamp::from_second(second).unwrap();
+            for second in 1..=4 {
+                std::fs::write(ours.file(at(second)), "damaged").unwrap();
+                std::fs::write(theirs.file(at(second)), "").unwrap();
+            }
+            ours.prune(&ours.file(at(latest))).unwrap();
+            let left: Vec<_> = ours
+                .list("")
+                .unwrap()
+                .iter()
+                .map(|(taken, _)| taken.as_second())
+                .collect();
+            assert_eq!(left, expect);
+            assert_eq!(theirs.list("").unwrap().len(), 4);
+            assert_eq!(ours.last_good().unwrap(), None);
+        }
+    }
+}
