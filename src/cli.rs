@@ -7,6 +7,7 @@ mod etcd_file;
 mod etcd_flags;
 pub mod etcd_line;
 mod feature_gates;
+pub mod install;
 mod known_flags;
 pub mod node_agent;
 pub mod node_loss;
@@ -24,6 +25,9 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use control_plane::{ControllerList, SchedulerConfiguration};
 
+/// Where all state lives unless `--data-dir` says otherwise.
+pub const DATA_DIR: &str = "/var/lib/xebec";
+
 /// Kubernetes in one binary: datastore, API server, scheduler, controllers and node agent.
 #[derive(Parser, Debug)]
 #[command(
@@ -39,6 +43,17 @@ pub struct Cli {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
+    /// Install a master or a node on this machine as a systemd service, and start it.
+    ///
+    /// The flags are saved in /etc/xebec. Run again, it adds flags to that configuration, and restarts the service only if
+    /// something has changed.
+    Install(install::InstallArgs),
+    /// Stop and remove the service, its containers and its network. Data stay unless --purge is given.
+    Uninstall(install::UninstallArgs),
+    /// Name what this machine lacks, and the commands that mend it.
+    ///
+    /// It takes the flags of `xebec install`. Without a role it checks the installed one, or else for a first master.
+    Check(install::CheckArgs),
     /// Run a master: datastore, API server, scheduler and controllers, and a node agent beside them.
     ///
     /// The first start makes the cluster's certificates and prints where the admin kubeconfig is. Everything lives under
@@ -66,6 +81,13 @@ pub enum Command {
     Certificate(certificate::CertificateArgs),
     /// Show the cluster at a glance: API, nodes, certificates.
     Status(StatusArgs),
+    /// End the containers, mounts and network that a stopped server or agent has left running.
+    Halt(install::HaltArgs),
+    /// Print a script that completes commands and flags in a shell.
+    Completion { shell: clap_complete::Shell },
+    /// Write the man pages into a folder.
+    #[command(hide = true)]
+    Manual { folder: PathBuf },
 }
 
 /// Flags of `xebec server`.
@@ -73,7 +95,7 @@ pub enum Command {
 #[command(args_override_self = true)]
 pub struct ServerArgs {
     /// Where all state lives. A directory of another cluster is refused.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/xebec")]
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
     /// YAML file with the same names as these flags, e.g. `https-port: 6443`. Flags on the command line win.
     #[arg(long, value_name = "FILE")]
@@ -179,7 +201,7 @@ pub struct AgentArgs {
     #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// Where all state lives.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/xebec")]
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
     /// YAML file with the same names as these flags, e.g. `node-name: edge-1`. Flags on the command line win.
     #[arg(long, value_name = "FILE")]
@@ -270,7 +292,7 @@ pub struct ClusterArgs {
     #[arg(
         long,
         value_name = "DIR",
-        default_value = "/var/lib/xebec",
+        default_value = DATA_DIR,
         global = true
     )]
     pub data_dir: PathBuf,

@@ -2,7 +2,11 @@
 
 mod agent;
 mod certificate;
+mod check;
 mod cluster;
+mod halt;
+mod install;
+mod manual;
 mod member;
 mod secrets_encrypt;
 mod server;
@@ -10,6 +14,7 @@ mod snapshot;
 mod status;
 mod store;
 mod token;
+mod uninstall;
 
 use anyhow::{Context, Result};
 
@@ -33,6 +38,12 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),
+        Command::Install(args) => runtime()?.block_on(install::run(args)),
+        Command::Uninstall(args) => runtime()?.block_on(uninstall::run(args)),
+        Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),
+        Command::Halt(args) => runtime()?.block_on(halt::run(args)),
+        Command::Completion { shell } => manual::completion(shell),
+        Command::Manual { folder } => manual::pages(&folder),
     }
 }
 

@@ -24,6 +24,19 @@ pub fn read(file: &Path, command: &Command) -> Result<Map<String, Value>> {
     parse(&text, command).with_context(|| place(file))
 }
 
+/// A file with these entries. JSON's values are YAML's, and its quotes keep text text.
+pub fn render(command: &str, entries: &Map<String, Value>) -> String {
+    let mut text = format!(
+        "# The flags of `xebec {command}`. After a change: systemctl restart xebec-{command}\n"
+    );
+    text.extend(
+        entries
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\n")),
+    );
+    text
+}
+
 fn place(file: &Path) -> String {
     format!("in the configuration file {}", file.display())
 }

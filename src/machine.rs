@@ -1,8 +1,8 @@
-//! What the machine says about itself: its name and the address that others reach it at.
+//! What the machine says about itself: its name, the address that others reach it at, and what its programs print.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 /// The host's name in the form that node names have.
 pub fn node_name() -> Result<String> {
@@ -11,17 +11,58 @@ pub fn node_name() -> Result<String> {
     Ok(name.trim().to_lowercase())
 }
 
-/// The address of the interface that the default route leads through. Nothing is sent.
+/// The address of the interface that the default route leads through, or else the only one. Nothing is sent.
 pub fn default_address() -> Result<IpAddr> {
     let anywhere = SocketAddr::from((Ipv4Addr::new(203, 0, 113, 1), 9));
     let address = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
         socket.connect(anywhere)?;
         socket.local_addr()
     });
-    let address = address.context(
-        "this machine has no default route, so its address is not known: name it with --advertise-address",
-    )?;
-    Ok(address.ip())
+    address.map(|address| address.ip()).ok().or_else(only_address).context(
+        "this machine has no default route, so its address is not known: name it with --advertise-address, on a node with --node-ip",
+    )
+}
+
+/// Sites without a network beyond their own often have no default route.
+fn only_address() -> Option<IpAddr> {
+    let is_virtual = |name: &str| {
+        name == "lo"
+            || ["xebec", "docker", "br-", "virbr"]
+                .iter()
+                .any(|start| name.starts_with(start))
+    };
+    let devices = nix::ifaddrs::getifaddrs()
+        .ok()?
+        .filter(|device| !is_virtual(&device.interface_name));
+    let mut addresses = devices.filter_map(|device| Some(device.address?.as_sockaddr_in()?.ip()));
+    addresses
+        .next()
+        .filter(|_| addresses.next().is_none())
+        .map(IpAddr::V4)
+}
+
+/// The address that a master tells others, by its flags.
+pub fn advertised(given: Option<IpAddr>, bound: IpAddr) -> Result<IpAddr> {
+    match given {
+        Some(address) => Ok(address),
+        None if bound.is_unspecified() => default_address(),
+        None => Ok(bound),
+    }
+}
+
+/// Runs one of the machine's programs; what it printed.
+pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
+    let path =
+        node::find_program(program).with_context(|| format!("{program} is not installed"))?;
+    let ran = std::process::Command::new(path).args(arguments).output()?;
+    let said = String::from_utf8_lossy(&ran.stderr);
+    ensure!(
+        ran.status.success(),
+        "{program} {}: {}",
+        arguments.join(" "),
+        said.trim()
+    );
+    Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }
 
 /// Whether this process may do what running containers needs.

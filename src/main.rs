@@ -10,8 +10,10 @@ mod join_token;
 mod logging;
 mod machine;
 mod masters;
+mod patience;
 mod pem_file;
 mod process;
+mod service;
 mod version;
 mod whole_file;
 

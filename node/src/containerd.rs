@@ -14,8 +14,10 @@ mod supervisor;
 
 use std::path::PathBuf;
 
-pub(crate) use config::find_program;
+pub use config::find_program;
+pub(crate) use config::{cni_bin_dir, has_overlayfs};
 pub(crate) use dir_watch::DirWatch;
+pub(crate) use process::Process;
 use tokio_util::sync::CancellationToken;
 
 /// What the supervisor needs to know; everything else follows from the machine.

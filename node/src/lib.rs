@@ -21,6 +21,7 @@ mod events;
 mod expand;
 mod fieldref;
 mod grpc_health;
+mod halt;
 mod healthz;
 mod hooks;
 mod http_get;
@@ -32,6 +33,7 @@ mod labels;
 mod log_rotation;
 mod logs;
 mod metrics;
+mod needs;
 mod network;
 mod node;
 mod objects;
@@ -60,10 +62,14 @@ pub use config::{
     AgentConfig, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT, DEFAULT_MAX_PODS,
     DEFAULT_PROXY_HEALTHZ_PORT, Identity, NodeTaint, Pem, ProxyMode, Reserve,
 };
+pub use containerd::find_program;
 pub use enroll::{
     ClusterSettings, EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll,
     key_hash, pem_der, pem_key_hash,
 };
 pub use error::AgentError;
+pub use halt::{halt, wipe};
+pub use needs::{Lack, lacking_in_kernel, lacking_programs};
 pub use node::EvictionHard;
 pub use runtime::run;
+pub use volumes::remove_tree;

@@ -6,7 +6,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 /// Where log collectors look: one link for each container, named after pod and container.
-const LINKS: &str = "/var/log/containers";
+pub(crate) const LINKS: &str = "/var/log/containers";
 
 fn link_path(namespace: &str, pod: &str, container: &str, id: &str) -> PathBuf {
     Path::new(LINKS).join(format!("{pod}_{namespace}_{container}-{id}.log"))

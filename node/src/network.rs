@@ -14,6 +14,7 @@ mod netns;
 mod nft;
 mod node_routes;
 mod program;
+mod removal;
 mod rules;
 mod service_cache;
 mod service_model;
@@ -21,6 +22,7 @@ mod service_state;
 mod table_watch;
 #[cfg(test)]
 pub(crate) mod testbed;
+mod trial;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -28,12 +30,13 @@ use std::path::{Path, PathBuf};
 pub(crate) use conntrack::forget_udp_flows;
 pub(crate) use host::check_tools;
 use ipnet::IpNet;
-pub(crate) use netns::prepare as prepare_namespaces;
+pub(crate) use netns::{DIRECTORY as NAMESPACES, prepare as prepare_namespaces};
 pub(crate) use nft::apply as apply_nft;
 #[cfg(test)]
 pub(crate) use nft::exists as table_exists;
 pub use node_routes::follow_nodes;
 pub(crate) use program::truncate;
+pub(crate) use removal::remove;
 pub use service_cache::ServiceCache;
 pub use service_model::Protocol;
 #[cfg(test)]
@@ -42,6 +45,7 @@ pub(crate) use service_model::{Endpoint, Key, ServiceInfo, ServicePort};
 pub(crate) use service_state::ServiceState;
 pub(crate) use table_watch::TableWatch;
 use tokio_util::sync::CancellationToken;
+pub(crate) use trial::missing_modules;
 
 /// The name of the bridge that pods hang on.
 pub const BRIDGE: &str = "xebec0";

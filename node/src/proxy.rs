@@ -26,6 +26,7 @@ use crate::config::ProxyMode;
 use crate::events::Recorder;
 use crate::network::{NetworkError, Protocol, ServiceCache};
 use crate::node::OwnNode;
+pub(crate) use firewall::remove_rules;
 pub(crate) use health::{Health, router as health_router};
 
 /// What the proxy must know of this node and the cluster.

@@ -71,6 +71,7 @@ pub async fn run(
     let listener = server::bind(&config).await?;
     let machine = Machine::read(&config.data_dir);
     kernel_settings::apply();
+    crate::halt::note(&config);
     let local_volumes = LocalVolumes::open(&config).await;
     let local_volumes = local_volumes.map_err(AgentError::volumes(&config.data_dir))?;
     let config = Arc::new(config);

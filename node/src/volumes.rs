@@ -20,6 +20,7 @@ mod nfs;
 mod ownership;
 mod program;
 mod propagation;
+mod release;
 mod removal;
 mod selinux;
 mod subpath;
@@ -57,9 +58,13 @@ use kinds::Request;
 
 pub(crate) use claims::{Published, claim_name};
 pub(crate) use driver::{Amount, Usage};
+pub(crate) use home::leave as leave_home;
 pub(crate) use image::{ImageSource, ImageVolume, ImageVolumes, is_sealed};
 pub(crate) use local::{LocalVolumes, Made, NAME as LOCAL, Wanted, keep_told};
+pub(crate) use mounts::take_back;
 pub(crate) use propagation::share;
+pub(crate) use release::release;
+pub use removal::remove as remove_tree;
 pub(crate) use subpath::bind as bind_subpath;
 pub(crate) use tokens::Tokens;
 

@@ -8,9 +8,11 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 
 use super::etcd_line::Line;
+use super::install::settings;
 use super::known_flags::KnownFlags;
 use super::{Cli, Command};
 use crate::config_file;
+use crate::service::Service;
 
 const STORE: &str = "store";
 
@@ -30,8 +32,62 @@ pub fn parse(
         (Some("server" | "agent"), Some(file)) => {
             Ok(Cli::from_arg_matches(&with_file(arguments, 1, &file)?)?)
         }
+        (Some("install" | "check"), file) => parse_with_role(arguments, file),
         _ => Ok(Cli::parse_from(arguments)),
     }
+}
+
+/// `install` and `check` begin from the installed configuration, unless another file is named.
+fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>) -> Result<Cli> {
+    if arguments.len() == 2 && arguments[1] == "check" {
+        arguments.push(
+            Service::configured()
+                .next()
+                .unwrap_or(Service::SERVER)
+                .role
+                .into(),
+        );
+    }
+    let role = arguments
+        .iter()
+        .enumerate()
+        .skip(2)
+        .find_map(|(place, word)| {
+            Some((
+                place,
+                Service::ALL
+                    .into_iter()
+                    .find(|service| word == service.role)?,
+            ))
+        });
+    let asks_for_help = arguments
+        .iter()
+        .any(|word| word == "--help" || word == "-h");
+    let Some((place, service)) = role.filter(|_| !asks_for_help) else {
+        return Ok(Cli::parse_from(arguments));
+    };
+    let installed = Some(service.config_file()).filter(|file| file.exists());
+    let matches = match named.as_ref().or(installed.as_ref()) {
+        Some(file) => with_file(arguments, place, file)?,
+        None => Cli::command().get_matches_from(arguments),
+    };
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let of_role = matches
+        .subcommand()
+        .and_then(|(_, of)| of.subcommand_matches(service.role));
+    if let (Command::Install(args), Some(given)) = (&mut cli.command, of_role) {
+        let command = subcommand(service.role);
+        let before = installed.and_then(|file| {
+            let flags = config_file::flags(&file, &command).ok()?;
+            let matches = command
+                .clone()
+                .no_binary_name(true)
+                .try_get_matches_from(flags);
+            settings(&command, &matches.ok()?).ok()
+        });
+        args.settings = Some(settings(&command, given)?).filter(|now| Some(now) != before.as_ref());
+    }
+    Ok(cli)
 }
 
 /// The flags of a subcommand that exists.

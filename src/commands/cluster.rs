@@ -1,6 +1,6 @@
 //! How commands that look at a running cluster reach it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -9,7 +9,15 @@ use kube::{Client, Config};
 use crate::cli::ClusterArgs;
 
 impl ClusterArgs {
-    fn path(&self) -> PathBuf {
+    /// The cluster of the master with this data directory.
+    pub fn at(data_dir: &Path) -> Self {
+        Self {
+            kubeconfig: None,
+            data_dir: data_dir.to_owned(),
+        }
+    }
+
+    pub fn path(&self) -> PathBuf {
         self.kubeconfig
             .clone()
             .unwrap_or_else(|| self.data_dir.join("server/admin.kubeconfig"))

@@ -41,6 +41,7 @@ pub struct Member {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Own {
+    pub id: String,
     pub revision: i64,
     pub raft_term: u64,
     pub db_size_bytes: u64,
@@ -68,8 +69,7 @@ pub async fn run(args: MemberArgs) -> Result<()> {
     let members = match &args.command {
         MemberCommand::List => list(&client).await?,
         MemberCommand::Remove { member } => {
-            let request = Request::delete(format!("{PATH}/{member}")).body(Vec::new())?;
-            let left = ask(&client, request).await?;
+            let left = remove(&client, member).await?;
             println!(
                 "Master {member} is removed. Its process ends; its Node goes with `kubectl delete node`."
             );
@@ -87,6 +87,15 @@ pub async fn run(args: MemberArgs) -> Result<()> {
 /// All masters, as the one that answers knows them.
 pub async fn list(client: &Client) -> Result<Members> {
     ask(client, Request::get(PATH).body(Vec::new())?).await
+}
+
+/// Removes a master by its id or name; answers those that are left.
+pub async fn remove(client: &Client, member: &str) -> Result<Members> {
+    ask(
+        client,
+        Request::delete(format!("{PATH}/{member}")).body(Vec::new())?,
+    )
+    .await
 }
 
 async fn ask(client: &Client, request: Request<Vec<u8>>) -> Result<Members> {

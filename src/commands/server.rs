@@ -258,11 +258,7 @@ fn identify(args: &ServerArgs) -> Result<Identified> {
             "running containers needs root: run as root, or with --disable-agent as a master without a node"
         );
     }
-    let advertise_address = match args.advertise_address {
-        Some(address) => address,
-        None if args.bind_address.is_unspecified() => machine::default_address()?,
-        None => args.bind_address,
-    };
+    let advertise_address = machine::advertised(args.advertise_address, args.bind_address)?;
     let node_name = match &args.node_name {
         Some(name) => name.clone(),
         None => machine::node_name()?,

@@ -243,29 +243,31 @@ fn directory() -> Result<tempfile::TempDir> {
 
 /// Removes what an agent left behind: containers, mounts, networks.
 pub fn clean_data(data_dir: &Path) {
-    clean(Command::new(script("clean-data.sh")), data_dir);
+    clean(Command::new("env"), data_dir);
 }
 
 /// The same for an agent on a host of its own: the rules of others stay.
 pub(crate) fn clean_data_in(host: &Host, data_dir: &Path) {
-    clean(host.command(script("clean-data.sh")), data_dir);
+    clean(host.command("env"), data_dir);
 }
 
 /// Ends what an agent that was killed has left running and mounted.
 pub(crate) fn halt_in(host: &Host, data_dir: &Path) -> Result<()> {
-    let mut command = host.command(script("halt-node.sh"));
-    run(command.env("DATA_DIR", data_dir), "")?.ok().map(drop)
+    halt(host.command("env"), data_dir, &[])
 }
 
-fn script(name: &str) -> PathBuf {
-    repository().join("scripts").join(name)
+/// `runner` starts a program where the agent ran.
+fn halt(mut runner: Command, data_dir: &Path, flags: &[&str]) -> Result<()> {
+    runner
+        .arg(binary()?)
+        .args(["halt", "--data-dir"])
+        .arg(data_dir);
+    run(runner.args(flags), "")?.ok().map(drop)
 }
 
-fn clean(mut command: Command, data_dir: &Path) {
-    match command.env("DATA_DIR", data_dir).output() {
-        Ok(output) if output.status.success() => {}
-        Ok(output) => eprintln!("cleaning: {}", String::from_utf8_lossy(&output.stderr)),
-        Err(error) => eprintln!("cleaning: {error}"),
+fn clean(runner: Command, data_dir: &Path) {
+    if let Err(error) = halt(runner, data_dir, &["--purge"]) {
+        eprintln!("cleaning: {error:#}");
     }
 }
 

@@ -64,7 +64,7 @@ impl Cluster {
     /// The whole node ends as if it had lost power, but for what it has not written to its disk yet.
     pub async fn halt_node(&mut self, number: usize) -> Result<()> {
         self.agents[number].kill().await?;
-        let command = self.on_node(number, "halt-node.sh")?;
+        let command = self.halt_command(number)?;
         let output = tokio::process::Command::from(command).output().await?;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "halting node {number}: {said}");
@@ -95,21 +95,29 @@ impl Cluster {
         for (number, agent) in self.agents.iter().enumerate() {
             let removed = agent
                 .signal(Signal::SIGKILL)
-                .and_then(|()| run(&mut self.on_node(number, "clean-data.sh")?));
+                .and_then(|()| run(self.halt_command(number)?.arg("--purge")));
             if let Err(error) = removed {
                 eprintln!("clearing away {}: {error:#}", agent.name);
             }
         }
     }
 
-    /// A script for this node's data, in its namespace, so that the machine's own rules stay.
-    fn on_node(&self, number: usize, name: &str) -> Result<Command> {
+    /// `xebec halt` for this node's data, in its namespace, so that the machine's own rules stay.
+    fn halt_command(&self, number: usize) -> Result<Command> {
         let namespace = self.network.namespace(self.agent_host(number));
         let namespace = namespace.context("a namespace")?;
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", namespace.display()));
-        command.arg("--").arg(script(name));
-        command.env("DATA_DIR", self.agents[number].data());
+        // The first release has no such command.
+        command.arg("--").arg(
+            self.setting
+                .upgrade_to
+                .as_ref()
+                .unwrap_or(&self.setting.program),
+        );
+        command
+            .args(["halt", "--data-dir"])
+            .arg(self.agents[number].data());
         Ok(command)
     }
 }
@@ -122,7 +130,7 @@ fn is_ready(node: &serde_json::Value) -> bool {
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// One of the scripts of this clone: what images are made of, and how to end or clear away what an agent leaves behind.
+/// One of the scripts of this clone.
 fn script(name: &str) -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
     let manifest = manifest.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());

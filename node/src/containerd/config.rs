@@ -93,32 +93,38 @@ pub(super) fn machine_facts() -> Result<MachineFacts, ContainerdError> {
     let program = |program: &'static str, package: &'static str| {
         find_program(program).ok_or(ContainerdError::NotInstalled { program, package })
     };
-    let cni_bin_dir = CNI_BIN_DIRS
-        .iter()
-        .map(PathBuf::from)
-        .find(|dir| dir.join("bridge").exists() && dir.join("host-local").exists());
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     Ok(MachineFacts {
         containerd: program("containerd", "containerd")?,
         runc: program("runc", "runc")?,
-        cni_bin_dir: cni_bin_dir.ok_or(ContainerdError::NotInstalled {
+        cni_bin_dir: cni_bin_dir().ok_or(ContainerdError::NotInstalled {
             program: "the CNI plugin bridge",
             package: "containernetworking-plugins",
         })?,
         may_lower_oom_score: has_capability(&status, CAP_SYS_RESOURCE),
-        // Not listed before the module is loaded, which mounting does by itself: then the module's file decides.
-        overlayfs: filesystems.contains("overlay") || overlay_module_exists(),
+        overlayfs: has_overlayfs(),
     })
 }
 
 /// The path of an installed program.
-pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+pub fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(PROGRAM_DIRS.iter().map(PathBuf::from))
         .map(|dir| dir.join(name))
         .find(|file| file.is_file())
+}
+
+/// The directory of the CNI plugins.
+pub(crate) fn cni_bin_dir() -> Option<PathBuf> {
+    let mut dirs = CNI_BIN_DIRS.iter().map(PathBuf::from);
+    dirs.find(|dir| dir.join("bridge").exists() && dir.join("host-local").exists())
+}
+
+pub(crate) fn has_overlayfs() -> bool {
+    let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
+    // Not listed before the module is loaded, which mounting does by itself: then the module's file decides.
+    filesystems.contains("overlay") || overlay_module_exists()
 }
 
 fn overlay_module_exists() -> bool {

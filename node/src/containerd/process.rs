@@ -21,15 +21,15 @@ use super::log_file;
 /// How long containerd may take to end after SIGTERM before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A living containerd whose end can be awaited.
+/// A living process whose end can be awaited.
 #[derive(Debug)]
-pub(super) struct Process {
+pub(crate) struct Process {
     pid: Pid,
     pidfd: AsyncFd<OwnedFd>,
 }
 
 impl Process {
-    fn of(pid: Pid) -> std::io::Result<Process> {
+    pub(crate) fn of(pid: Pid) -> std::io::Result<Process> {
         let pidfd = pidfd_open(pid, PidfdFlags::NONBLOCK)?;
         Ok(Process {
             pid,
@@ -57,6 +57,7 @@ impl Process {
             .arg(&paths.config)
             .env("PATH", program_path())
             .env_remove("NOTIFY_SOCKET")
+            .env_remove("XEBEC_TOKEN")
             .stdin(Stdio::null())
             .stdout(Stdio::from(log))
             .stderr(Stdio::from(errors))
@@ -73,24 +74,29 @@ impl Process {
     }
 
     /// The process id.
-    pub(super) fn pid(&self) -> i32 {
+    pub(crate) fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 
     /// Waits until the process has ended.
-    pub(super) async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         // A pidfd is readable once its process has ended; an error can only mean the same.
         let _ = self.pidfd.readable().await;
     }
 
+    /// One that has ended needs none.
+    pub(crate) fn signal(&self, signal: Signal) {
+        let _ = pidfd_send_signal(self.pidfd.get_ref(), signal);
+    }
+
     /// Asks the process to end, and kills it when it takes too long.
     pub(super) async fn terminate(&self) {
-        let _ = pidfd_send_signal(self.pidfd.get_ref(), Signal::TERM);
+        self.signal(Signal::TERM);
         if tokio::time::timeout(STOP_TIMEOUT, self.ended())
             .await
             .is_err()
         {
-            let _ = pidfd_send_signal(self.pidfd.get_ref(), Signal::KILL);
+            self.signal(Signal::KILL);
             self.ended().await;
         }
     }

@@ -58,3 +58,17 @@ async fn apply(plan: &Plan) -> Result<(), NetworkError> {
     }
     Ok(())
 }
+
+pub(super) async fn remove() -> Result<(), NetworkError> {
+    if !iptables::save()
+        .await
+        .is_ok_and(|saved| saved.contains(":XEBEC-"))
+    {
+        return Ok(());
+    }
+    for jump in JUMPS {
+        iptables::remove(jump).await?;
+    }
+    let chains = ":XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n-X XEBEC-FORWARD\n-X XEBEC-INPUT";
+    iptables::restore(&format!("*filter\n{chains}\nCOMMIT\n")).await
+}

@@ -13,13 +13,15 @@ const USUAL_MTU: u32 = 1500;
 const CONNECTIONS_PER_PROCESSOR: usize = 32_768;
 const LEAST_CONNECTIONS: usize = 131_072;
 
+const ROUTE_LOOPBACK: &str = "net/ipv4/conf/all/route_localnet";
+
 /// Kernel settings that routing between pods, Services and the world needs.
 const SETTINGS: [(&str, &str); 3] = [
     ("net/ipv4/ip_forward", "1"),
     // Pod traffic enters and leaves by the same bridge: the kernel must not tell pods of a shorter way.
     ("net/ipv4/conf/all/send_redirects", "0"),
     // NodePorts on 127.0.0.1: addresses of the loopback network are translated, and kept from other devices by a rule.
-    ("net/ipv4/conf/all/route_localnet", "1"),
+    (ROUTE_LOOPBACK, "1"),
 ];
 
 /// Whether every program that the network needs is installed.
@@ -42,6 +44,11 @@ pub(super) fn configure_kernel() -> Result<(), NetworkError> {
 /// Lets the kernel route, and no more: where a runtime makes the pods' network itself, no rule of ours keeps the loopback network inside.
 pub(super) fn allow_routing() -> Result<(), NetworkError> {
     set("net/ipv4/ip_forward", "1")
+}
+
+/// Lets the kernel itself keep the loopback network inside again.
+pub(super) fn close_loopback() -> Result<(), NetworkError> {
+    set(ROUTE_LOOPBACK, "0")
 }
 
 /// Lets the kernel follow as many connections as kube-proxy wants for the machine's processors; never fewer than before. Only the

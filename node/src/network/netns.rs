@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// Where `ip netns` and container runtimes keep them.
-const DIRECTORY: &str = "/run/netns";
+pub(crate) const DIRECTORY: &str = "/run/netns";
 /// Where the mount stands while what it hides is cleared away, beside the directory.
 const ASIDE: &str = ".xebec-netns";
 

@@ -17,7 +17,14 @@ use kube::runtime::watcher::{self, Event, watcher};
 use tokio_util::sync::CancellationToken;
 
 use self::kernel::Kernel;
+pub(super) use self::tunnel::DEVICE as TUNNEL;
 use super::NetworkError;
+
+/// Removes the routes to all other nodes.
+pub(super) async fn remove_all() -> Result<(), NetworkError> {
+    Kernel::open().await?.bring_to(None, &Ways::new()).await;
+    Ok(())
+}
 
 /// Where another node's pods are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -54,3 +54,8 @@ table ip {TABLE} {{
 pub(super) async fn apply(plan: &Plan) -> Result<(), NetworkError> {
     nft::apply(TABLE, &render(plan)).await
 }
+
+pub(super) async fn remove() -> Result<(), NetworkError> {
+    let delete = |family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n");
+    nft::apply(TABLE, &["bridge", "ip"].map(delete).concat()).await
+}

@@ -80,6 +80,12 @@ async fn replace_iptables(new: &Tables) -> Result<(), NetworkError> {
     Ok(())
 }
 
+/// Clears away the rules of both modes.
+pub(crate) async fn remove_rules() {
+    remove_nftables().await;
+    remove_iptables().await;
+}
+
 /// Clears away the rules of a former run in the other mode.
 async fn remove_iptables() {
     if !is_installed() {

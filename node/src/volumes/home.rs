@@ -85,6 +85,14 @@ impl Home {
     }
 }
 
+/// Removes the links from the well-known path into `agent_dir`.
+pub(crate) fn leave(agent_dir: &Path) -> io::Result<()> {
+    let parts = [PODS, PLUGINS, REGISTRY].map(|name| Path::new(WELL_KNOWN).join(name));
+    let links = parts.into_iter().chain([WELL_KNOWN.into()]);
+    let mut ours = links.filter(|link| link.read_link().is_ok_and(|to| to.starts_with(agent_dir)));
+    ours.try_for_each(std::fs::remove_file)
+}
+
 /// Earlier versions had the pods elsewhere. Containers that run remember the old paths, so a link stays.
 fn take_over_pods(old: &Path, pods: &Path) -> io::Result<()> {
     let link = old.with_extension("link");

@@ -9,7 +9,7 @@ mod driver;
 mod filesystem;
 mod folder;
 mod image;
-mod loop_device;
+pub(super) mod loop_device;
 mod quota;
 mod report;
 mod room;

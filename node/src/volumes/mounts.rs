@@ -117,7 +117,7 @@ pub(super) fn unmount_below(path: &Path) -> Result<(), String> {
 }
 
 /// Ends what was mounted or bound for one pod, and removes the path. Only what is empty is removed: never data.
-pub(super) fn take_back(path: &Path) -> Result<(), String> {
+pub(crate) fn take_back(path: &Path) -> Result<(), String> {
     unmount(path)?;
     let removed = match std::fs::symlink_metadata(path) {
         Ok(about) if about.is_dir() => std::fs::remove_dir(path),

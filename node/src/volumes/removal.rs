@@ -17,7 +17,7 @@ const DEEPEST: usize = 100;
 
 /// Removes a directory and all that is in it; a missing one is fine. Stops with an error at the first mount: the kernel refuses to open
 /// a directory behind one, and to unlink what is mounted on.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
+pub fn remove(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };

@@ -14,7 +14,7 @@ use crate::network::bridge::{link, step};
 use crate::network::host;
 
 /// The name of the device.
-const DEVICE: &str = "xebec-vxlan";
+pub(crate) const DEVICE: &str = "xebec-vxlan";
 /// Which virtual network the packets belong to.
 const VNI: u32 = 88;
 /// The UDP port that all nodes listen on.

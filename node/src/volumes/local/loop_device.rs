@@ -22,7 +22,7 @@ pub(super) struct Held {
 }
 
 /// Devices and the files behind them, of all files below `root`.
-pub(super) fn below(root: &Path) -> Vec<(PathBuf, PathBuf)> {
+pub(crate) fn below(root: &Path) -> Vec<(PathBuf, PathBuf)> {
     let entries = std::fs::read_dir(BLOCK_DEVICES);
     let entries = entries.into_iter().flatten().flatten();
     let one = |entry: std::fs::DirEntry| {
@@ -96,7 +96,7 @@ pub(super) fn resize(device: &Path) -> Result<()> {
 }
 
 /// Frees the device, if the file is behind it still: now, or as soon as nobody has it open.
-pub(super) fn detach(device: &Path, file: &Path) -> Result<()> {
+pub(crate) fn detach(device: &Path, file: &Path) -> Result<()> {
     match hold(device, file)? {
         Some(held) => run("losetup", &["--detach", text(&held.device)?]).map(drop),
         // The kernel itself was faster, when the last mount ended.

@@ -1,0 +1,118 @@
+//! Ends what a stopped agent leaves running on purpose: containers, mounts and the pod network. It touches only what the agent's
+//! directory shows to be that agent's, since other runtimes may share the machine.
+
+mod processes;
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+
+use crate::cgroups::{Cgroups, Driver};
+use crate::config::AgentConfig;
+use crate::{logs, network, proxy, sandbox_config, volumes};
+
+/// The file with the address that the agent has put on the loopback device.
+const DNS_ADDRESS: &str = "cluster-dns";
+/// The first release kept no such file.
+const USUAL_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
+/// containerd's database, in which the ids of its containers and the names of their network namespaces occur.
+const DATABASE: &str = "containerd/root/io.containerd.metadata.v1.bolt/meta.db";
+const TASKS: &str = "containerd/state/io.containerd.runtime.v2.task/k8s.io";
+/// Where runc and CNI keep something under each container's id.
+const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", "/var/lib/cni/results"];
+const ID_LENGTH: usize = 64;
+
+/// Notes what [`halt`] cannot find out by itself.
+pub(crate) fn note(config: &AgentConfig) {
+    if let Some(address) = config.cluster_dns
+        && let Err(error) = std::fs::write(config.data_dir.join(DNS_ADDRESS), address.to_string())
+    {
+        tracing::warn!(%error, "cannot note the address of the cluster DNS");
+    }
+}
+
+fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| {
+        (
+            entry.file_name().to_string_lossy().into_owned(),
+            entry.path(),
+        )
+    })
+}
+
+/// The uids of its pods. The second place is that of the first release.
+fn pods(agent: &Path) -> impl Iterator<Item = String> {
+    let folders = ["kubelet/pods", "pods"].map(|folder| entries(agent.join(folder)));
+    folders.into_iter().flatten().map(|(uid, _)| uid)
+}
+
+/// Whether a name is known to the agent's containerd.
+fn known(agent: &Path) -> impl Fn(&str) -> bool + use<> {
+    let database = std::fs::read(agent.join(DATABASE)).unwrap_or_default();
+    move |name| memchr::memmem::find(&database, name.as_bytes()).is_some()
+}
+
+/// Leaves the node as a restart of its machine does. `data_dir` holds the folder `agent`; all data stay.
+///
+/// # Errors
+/// Something is still there; a further call goes on with it.
+pub async fn halt(data_dir: &Path) -> io::Result<()> {
+    let Ok(agent) = data_dir.join("agent").canonicalize() else {
+        return Ok(());
+    };
+    processes::end(&agent.join("containerd")).await?;
+    let is_known = known(&agent);
+    for (name, path) in entries(network::NAMESPACES) {
+        if name.starts_with("cni-") && is_known(&name) {
+            volumes::take_back(&path).map_err(io::Error::other)?;
+        }
+    }
+    for folder in [&agent, &data_dir.canonicalize()?] {
+        volumes::release(folder).map_err(io::Error::other)?;
+    }
+    let cgroups = Cgroups::detect(Driver::Cgroupfs);
+    pods(&agent).for_each(|uid| cgroups.remove_pod(&uid));
+    let noted = std::fs::read_to_string(agent.join(DNS_ADDRESS)).unwrap_or_default();
+    proxy::remove_rules().await;
+    let removed = network::remove(noted.parse().unwrap_or(IpAddr::V4(USUAL_DNS_ADDRESS)));
+    removed.await.map_err(io::Error::other)
+}
+
+/// Deletes the data of a node that was halted, its volumes included, and what its pods left elsewhere.
+///
+/// # Errors
+/// Something cannot be deleted. Nothing behind a mount is.
+pub fn wipe(data_dir: &Path) -> io::Result<()> {
+    let Ok(agent) = data_dir.join("agent").canonicalize() else {
+        return Ok(());
+    };
+    let (is_known, pods) = (known(&agent), pods(&agent).collect::<Vec<_>>());
+    let is_container = |word: &str| word.len() == ID_LENGTH && is_known(word);
+    let folders = BY_CONTAINER
+        .into_iter()
+        .chain([logs::LINKS, sandbox_config::LOG_ROOT]);
+    for (name, path) in folders.flat_map(entries) {
+        let of_pod = pods.iter().any(|uid| name.ends_with(&format!("_{uid}")));
+        if of_pod || name.split(['-', '.']).any(is_container) {
+            volumes::remove_tree(&path)?;
+        }
+    }
+    for (_, task) in entries(agent.join(TASKS)) {
+        let address = std::fs::read_to_string(task.join("address")).unwrap_or_default();
+        // Several containers share a shim's socket.
+        let _ = std::fs::remove_file(address.trim_start_matches("unix://"));
+    }
+    volumes::leave_home(&agent)?;
+    // Only empty ones go.
+    for folder in [
+        logs::LINKS,
+        sandbox_config::LOG_ROOT,
+        BY_CONTAINER[1],
+        "/var/lib/cni",
+    ] {
+        let _ = std::fs::remove_dir(folder);
+    }
+    volumes::remove_tree(&agent)?;
+    volumes::remove_tree(&data_dir.join("agent"))
+}

@@ -1,0 +1,105 @@
+//! Finds and ends an agent's containerd, its shims and their containers.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal};
+use tokio::time::timeout;
+
+use super::entries;
+use crate::containerd::Process;
+
+/// A process that waits for a disk or a network may not end at all.
+const END_LIMIT: Duration = Duration::from_secs(30);
+
+struct Seen {
+    pid: i32,
+    parent: i32,
+    /// It is this containerd, or a shim of it.
+    is_runtime: bool,
+}
+
+fn look(folder: &Path) -> Vec<Seen> {
+    let one = |(name, path): (String, std::path::PathBuf)| {
+        let pid = name.parse().ok()?;
+        let read = |file| {
+            Some(String::from_utf8_lossy(&std::fs::read(path.join(file)).ok()?).into_owned())
+        };
+        let parent = read("stat")?
+            .rsplit_once(") ")?
+            .1
+            .split(' ')
+            .nth(1)?
+            .parse()
+            .ok()?;
+        let line = read("cmdline")?;
+        let mut words = line.split('\0').map(Path::new);
+        let program = words
+            .next()?
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        // Seen from the process's own root: in a container the same path is another folder.
+        let is_here = |word: &Path| {
+            let named = word.parent().and_then(|named| named.strip_prefix("/").ok());
+            named.is_some_and(|named| same_file(&path.join("root").join(named), folder))
+        };
+        let is_runtime = program.starts_with("containerd") && words.any(is_here);
+        Some(Seen {
+            pid,
+            parent,
+            is_runtime,
+        })
+    };
+    entries("/proc").filter_map(one).collect()
+}
+
+fn same_file(a: &Path, b: &Path) -> bool {
+    let identity = |path| rustix::fs::stat(path).map(|file| (file.st_dev, file.st_ino));
+    identity(a).is_ok_and(|a| Ok(a) == identity(b))
+}
+
+/// The runtime's processes, then their descendants.
+fn family(all: &[Seen]) -> Vec<i32> {
+    let mut found: Vec<i32> = all
+        .iter()
+        .filter(|seen| seen.is_runtime)
+        .map(|seen| seen.pid)
+        .collect();
+    let mut next = 0;
+    while let Some(&parent) = found.get(next) {
+        let children = all
+            .iter()
+            .filter(|seen| seen.parent == parent && !seen.is_runtime);
+        found.extend(children.map(|seen| seen.pid));
+        next += 1;
+    }
+    found
+}
+
+/// Kills all that belongs to the containerd in `folder`, and waits for its end.
+pub(super) async fn end(folder: &Path) -> io::Result<()> {
+    // Stopped first: a child that is started after the last look would lose its parent, and not be found again.
+    let mut stopped: Vec<Process> = Vec::new();
+    loop {
+        let is_new = |pid: &i32| stopped.iter().all(|process| process.pid() != *pid);
+        let new = family(&look(folder)).into_iter().filter(is_new);
+        let new: Vec<_> = new
+            .filter_map(|pid| Process::of(Pid::from_raw(pid)?).ok())
+            .collect();
+        if new.is_empty() {
+            break;
+        }
+        new.iter().for_each(|process| process.signal(Signal::STOP));
+        stopped.extend(new);
+    }
+    stopped
+        .iter()
+        .for_each(|process| process.signal(Signal::KILL));
+    for process in stopped {
+        let ended = timeout(END_LIMIT, process.ended()).await;
+        ended.map_err(|_| io::Error::other(format!("process {} does not end", process.pid())))?;
+    }
+    Ok(())
+}

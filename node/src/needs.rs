@@ -1,0 +1,123 @@
+//! What a machine lacks to run pods, and the command that mends it. Changes nothing.
+
+use std::path::Path;
+
+use crate::containerd::{cni_bin_dir, find_program, has_overlayfs};
+use crate::network::missing_modules;
+
+/// The oldest kernel with `openat2`, by which volumes are opened.
+const OLDEST_KERNEL: [u32; 2] = [5, 6];
+
+/// Something that a machine lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Lack {
+    /// Without it nothing works; otherwise a part does not.
+    pub is_fatal: bool,
+    pub what: String,
+    pub fix: String,
+}
+
+impl Lack {
+    pub fn fatal(what: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self {
+            is_fatal: true,
+            what: what.into(),
+            fix: fix.into(),
+        }
+    }
+
+    pub fn warning(what: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self {
+            is_fatal: false,
+            ..Self::fatal(what, fix)
+        }
+    }
+}
+
+/// The programs that are not installed, for an agent that runs its own containerd or not, and uses iptables or not.
+pub fn lacking_programs(own_runtime: bool, iptables: bool) -> Vec<Lack> {
+    let lacks = |program| find_program(program).is_none();
+    let install = if lacks("apt-get") {
+        "dnf install"
+    } else {
+        "apt-get install"
+    };
+    let needed = [
+        ("containerd", own_runtime && lacks("containerd")),
+        ("runc", own_runtime && lacks("runc")),
+        (
+            "containernetworking-plugins",
+            own_runtime && cni_bin_dir().is_none(),
+        ),
+        ("nftables", lacks("nft")),
+        ("iptables", iptables && lacks("iptables-restore")),
+    ];
+    let missing: Vec<_> = needed
+        .into_iter()
+        .filter_map(|(package, lacks)| lacks.then_some(package))
+        .collect();
+    let mut found = Vec::new();
+    if !missing.is_empty() {
+        let what = format!("not installed: {}", missing.join(", "));
+        found.push(Lack::fatal(
+            what,
+            format!("{install} {}", missing.join(" ")),
+        ));
+    }
+    if lacks("mkfs.ext4") {
+        found.push(Lack::warning(
+            "local volumes need mkfs.ext4",
+            format!("{install} e2fsprogs"),
+        ));
+    }
+    found
+}
+
+/// What the kernel cannot do. Needs root.
+pub fn lacking_in_kernel() -> Vec<Lack> {
+    let mut found = Vec::new();
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    if release
+        .split(['.', '-'])
+        .map_while(|part| part.parse::<u32>().ok())
+        .lt(OLDEST_KERNEL)
+    {
+        let [major, minor] = OLDEST_KERNEL;
+        let what = format!("Linux {} is too old", release.trim());
+        found.push(Lack::fatal(
+            what,
+            format!("install Linux {major}.{minor} or newer"),
+        ));
+    }
+    let cgroups = Path::new("/sys/fs/cgroup");
+    let unified = std::fs::read_to_string(cgroups.join("cgroup.controllers")).unwrap_or_default();
+    for name in ["cpu", "memory", "pids"] {
+        if !unified.split_whitespace().any(|has| has == name) && !cgroups.join(name).is_dir() {
+            let fix = format!("add cgroup_enable={name} to the kernel's command line, and reboot");
+            found.push(Lack::fatal(
+                format!("the cgroup controller {name} is off"),
+                fix,
+            ));
+        }
+    }
+    if !has_overlayfs() {
+        found.push(Lack::warning(
+            "without overlayfs each container copies its image",
+            "modprobe overlay",
+        ));
+    }
+    match missing_modules() {
+        Ok(modules) => found.extend(modules.into_iter().map(|module| {
+            let fix = format!("modprobe {module} (Ubuntu has some modules in linux-modules-extra)");
+            match module {
+                "vxlan" => Lack::warning("without vxlan pods reach no node behind a router", fix),
+                _ => Lack::fatal(format!("the kernel lacks {module}"), fix),
+            }
+        })),
+        Err(error) => found.push(Lack::fatal(
+            format!("cannot make a network namespace: {error}"),
+            "run as root; a container must be privileged",
+        )),
+    }
+    found
+}

@@ -1,0 +1,37 @@
+//! Takes the pod network off a machine: rules, routes, devices and the DNS address.
+
+use std::net::IpAddr;
+
+use futures::TryStreamExt;
+
+use super::bridge::{connect, link, step};
+use super::{BRIDGE, NetworkError, firewall, node_routes, rules};
+
+/// May be repeated.
+pub(crate) async fn remove(cluster_dns: IpAddr) -> Result<(), NetworkError> {
+    // Before the rule goes that keeps others from the loopback network.
+    super::host::close_loopback()?;
+    match rules::remove().await {
+        Err(NetworkError::NotInstalled { .. }) => {}
+        removed => removed?,
+    }
+    firewall::remove().await?;
+    node_routes::remove_all().await?;
+    let handle = connect()?;
+    for name in [BRIDGE, node_routes::TUNNEL] {
+        if let Some(device) = link(&handle, name).await? {
+            let removed = handle.link().del(device.header.index).execute().await;
+            removed.map_err(step(format!("remove {name}")))?;
+        }
+    }
+    let found = handle.address().get().set_address_filter(cluster_dns);
+    let found = found
+        .set_prefix_length_filter(32)
+        .execute()
+        .try_collect::<Vec<_>>();
+    for address in found.await.map_err(step("read the addresses"))? {
+        let removed = handle.address().del(address).execute().await;
+        removed.map_err(step(format!("remove the address {cluster_dns}")))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,29 @@
+//! Lets go of everything below a directory that is mounted or attached, for a node that is halted.
+
+use std::path::Path;
+
+use super::local::loop_device;
+use super::mounts::{self, Mount};
+
+/// Disks that the machine's owner has mounted there stay.
+pub(crate) fn release(folder: &Path) -> Result<(), String> {
+    let devices = loop_device::below(folder);
+    let is_ours = |mount: &&Mount| {
+        let is_volume = devices
+            .iter()
+            .any(|(device, _)| *device == Path::new(&mount.source));
+        is_volume || mount.point.strip_prefix(folder).is_ok_and(is_for_pods)
+    };
+    for mount in mounts::below(Path::new("/"))?.iter().rev().filter(is_ours) {
+        mounts::unmount(&mount.point)?;
+    }
+    for (device, file) in &devices {
+        loop_device::detach(device, file).map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// Disks are mounted at the agent's folder or at one of its parts, such as `agent/volumes`; all that pods need is deeper.
+fn is_for_pods(below: &Path) -> bool {
+    below.components().count() > 2 && !below.starts_with("server")
+}

@@ -1,0 +1,147 @@
+//! Flags of the commands that put Xebec on a machine and take it off.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use clap::parser::ValueSource;
+use clap::{ArgAction, ArgMatches, Args, Command, Subcommand};
+use serde_json::{Map, Value};
+
+use super::node_agent::NodeArgs;
+use super::{AgentArgs, DATA_DIR, ServerArgs};
+use crate::service::Service;
+
+/// What a machine is to be.
+#[derive(Subcommand, Debug, Clone)]
+pub enum Role {
+    /// A master, with the flags of `xebec server`; a further one with --join and --token.
+    Server(Box<ServerArgs>),
+    /// A node, with the flags of `xebec agent`.
+    Agent(Box<AgentArgs>),
+}
+
+impl Role {
+    pub fn service(&self) -> Service {
+        match self {
+            Role::Server(_) => Service::SERVER,
+            Role::Agent(_) => Service::AGENT,
+        }
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        match self {
+            Role::Server(args) => &args.data_dir,
+            Role::Agent(args) => &args.data_dir,
+        }
+    }
+
+    /// None for a master that runs no pods.
+    pub fn node(&self) -> Option<&NodeArgs> {
+        match self {
+            Role::Server(args) => (!args.disable_agent).then_some(&args.agent),
+            Role::Agent(args) => Some(&args.agent),
+        }
+    }
+
+    /// The master that it joins at.
+    pub fn master(&self) -> Option<&str> {
+        match self {
+            Role::Server(args) => args.join.as_deref(),
+            Role::Agent(args) => Some(&args.server),
+        }
+    }
+
+    pub fn token(&self) -> Option<&str> {
+        let token = match self {
+            Role::Server(args) => &args.token,
+            Role::Agent(args) => &args.token,
+        };
+        token.as_deref().filter(|token| !token.is_empty())
+    }
+
+    /// Whether the machine is part of a cluster already.
+    pub fn has_begun(&self) -> bool {
+        let sign = match self {
+            Role::Server(_) => "server/store",
+            Role::Agent(_) => "agent/pki/ca.crt",
+        };
+        self.data_dir().join(sign).exists()
+    }
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct InstallArgs {
+    #[command(subcommand)]
+    pub role: Role,
+    /// Write the files and enable the service, but check and start nothing: for building a machine's image.
+    #[arg(long, global = true)]
+    pub no_start: bool,
+    /// Go on although `xebec check` finds errors.
+    #[arg(long, global = true)]
+    pub skip_checks: bool,
+    /// The entries of the configuration file; none if the installed file has them all.
+    #[arg(skip)]
+    pub settings: Option<Map<String, Value>>,
+}
+
+#[derive(Args, Debug, Clone)]
+#[command(override_usage = "xebec check [server|agent] [FLAGS]")]
+pub struct CheckArgs {
+    #[command(subcommand)]
+    pub role: Role,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct UninstallArgs {
+    /// Also delete the configuration and all data: datastore, keys, images, local volumes, and snapshots in the data directory.
+    #[arg(long)]
+    pub purge: bool,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct HaltArgs {
+    /// Data directory of the server or agent, which must be stopped.
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Also delete all its data: datastore, keys, images, local volumes, and snapshots in the data directory.
+    #[arg(long)]
+    pub purge: bool,
+}
+
+/// The flags of `command` that were given, as entries of a configuration file. Paths become absolute.
+pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, Value>> {
+    let mut settings = Map::new();
+    for flag in command.get_arguments() {
+        let (id, name) = (flag.get_id().as_str(), flag.get_long().unwrap_or_default());
+        if matches!(name, "config" | "token")
+            || matches.value_source(id) != Some(ValueSource::CommandLine)
+        {
+            continue;
+        }
+        let is_path = flag
+            .get_value_names()
+            .is_some_and(|names| names[0] == "FILE" || names[0] == "DIR");
+        let mut values = Vec::new();
+        for given in matches.get_raw(id).into_iter().flatten() {
+            let given = match is_path && !given.is_empty() && given != "-" {
+                true => std::path::absolute(given)?.into_os_string(),
+                false => given.to_owned(),
+            };
+            let value = Value::from(
+                given
+                    .to_str()
+                    .with_context(|| format!("--{name} is not UTF-8"))?,
+            );
+            if !values.contains(&value) {
+                values.push(value);
+            }
+        }
+        let value = match flag.get_action() {
+            ArgAction::SetTrue => true.into(),
+            ArgAction::Append => values.into(),
+            _ => values.pop().into(),
+        };
+        settings.insert(name.to_owned(), value);
+    }
+    Ok(settings)
+}

@@ -1,0 +1,146 @@
+//! Firewalls of the host that would drop the cluster's packets. In nftables a packet must pass every table, so ours cannot overrule them.
+
+use node::Lack;
+use serde_json::Value;
+
+use crate::cli::install::Role;
+use crate::machine::output;
+
+const BRIDGE: &str = "xebec0";
+const VXLAN_PORT: u16 = 8472;
+
+pub fn check(role: &Role) -> Vec<Lack> {
+    let ruleset = output("nft", &["--json", "list", "ruleset"]).unwrap_or_default();
+    let ruleset: Value = serde_json::from_str(&ruleset).unwrap_or_default();
+    let needed = |flag| matches!(flag, "https-port" | "store-peer-port" | "kubelet-port");
+    let ports = super::ports::of(role)
+        .into_iter()
+        .filter(|(flag, ..)| needed(flag));
+    let mut ports: Vec<_> = ports.map(|(.., port)| (port, "tcp")).collect();
+    ports.extend(role.node().map(|_| (VXLAN_PORT, "udp")));
+    let items = ruleset["nftables"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    let rules: Vec<_> = items.iter().filter_map(|item| item.get("rule")).collect();
+    let chains = items.iter().filter_map(|item| item.get("chain"));
+    chains
+        .filter_map(|chain| judge(chain, &rules, &ports, role.node().is_some()))
+        .collect()
+}
+
+/// A chain that drops by default must have rules that name our bridge and ports. Rules by address or range are not understood, so
+/// only a chain without any rule is an error.
+fn judge(chain: &Value, rules: &[&Value], ports: &[(u16, &str)], runs_pods: bool) -> Option<Lack> {
+    let [family, table, name, hook] =
+        ["family", "table", "name", "hook"].map(|key| chain[key].as_str().unwrap_or_default());
+    let rules: Vec<_> = rules
+        .iter()
+        .filter(|rule| rule["family"] == family && rule["table"] == table)
+        .collect();
+    let last = rules.iter().rfind(|rule| rule["chain"] == name);
+    let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
+    if !drops || !matches!(family, "ip" | "inet") {
+        return None;
+    }
+    let text: String = rules.iter().map(|rule| rule["expr"].to_string()).collect();
+    let names = |word: &str| {
+        text.split(|c: char| !c.is_alphanumeric())
+            .any(|found| found == word)
+    };
+    let place = format!("{family} {table} {name}");
+    let insert = |condition: String| format!("nft insert rule {place} {condition} accept");
+    let mut fixes = Vec::new();
+    // The agent adds its own rules to the chains of iptables, which Docker and ufw use.
+    let is_iptables = place == format!("ip filter {}", hook.to_uppercase());
+    if runs_pods && !is_iptables && !names(BRIDGE) {
+        match (hook, table) {
+            ("forward", "firewalld") => fixes.push(format!(
+                "firewall-cmd --zone=trusted --add-interface={BRIDGE}"
+            )),
+            ("forward", _) => fixes.extend(
+                [
+                    format!("iifname {BRIDGE}"),
+                    format!("oifname {BRIDGE}"),
+                    "ct status dnat".to_owned(),
+                ]
+                .map(insert),
+            ),
+            ("input", table) if table != "firewalld" => {
+                fixes.push(insert(format!("iifname {BRIDGE}")))
+            }
+            _ => {}
+        }
+    }
+    for (port, protocol) in ports
+        .iter()
+        .filter(|(port, _)| hook == "input" && !names(&port.to_string()))
+    {
+        fixes.push(match table {
+            "firewalld" => format!("firewall-cmd --add-port={port}/{protocol}"),
+            _ if names("ufw") => format!("ufw allow {port}/{protocol}"),
+            _ if is_iptables => format!("iptables -I INPUT -p {protocol} --dport {port} -j ACCEPT"),
+            _ => insert(format!("{protocol} dport {port}")),
+        });
+    }
+    let packets = if hook == "forward" {
+        "forwarded"
+    } else {
+        "incoming"
+    };
+    (!fixes.is_empty()).then(|| Lack {
+        is_fatal: last.is_none(),
+        what: format!("the chain `{place}` drops {packets} packets; mend it, and save the firewall's rules for the next boot"),
+        fix: fixes.join(" && "),
+    })
+}
+
+fn drops_all(rule: &Value) -> bool {
+    let has = |kind| {
+        rule["expr"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|part| part.get(kind).is_some())
+    };
+    (has("drop") || has("reject")) && !has("match") && !has("xt") && !has("limit")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_firewall_is_mended_in_its_own_words() {
+        let (reject, ufw) = (
+            json!({"reject": {}}),
+            json!({"jump": {"target": "ufw-before-input"}}),
+        );
+        let open = json!({"match": {"right": 6443}});
+        #[rustfmt::skip]
+        let cases = [
+            ("ip filter FORWARD forward drop", &ufw, ""),
+            ("ip filter INPUT input drop", &ufw, "ufw allow 6443/tcp"),
+            ("ip filter INPUT input drop", &open, ""),
+            ("ip filter INPUT input accept", &reject, "iptables -I INPUT -p tcp --dport 6443 -j ACCEPT"),
+            ("ip6 filter INPUT input drop", &ufw, ""),
+            ("inet firewalld filter_INPUT input accept", &reject, "firewall-cmd --add-port=6443/tcp"),
+            ("inet firewalld filter_FORWARD forward accept", &reject, "firewall-cmd --zone=trusted --add-interface=xebec0"),
+            ("inet own in input drop", &open, "nft insert rule inet own in iifname xebec0 accept"),
+            ("inet own on forward accept", &open, ""),
+        ];
+        for (text, last, expect) in cases {
+            let words: Vec<_> = text.split(' ').collect();
+            let chain = json!({"family": words[0], "table": words[1], "name": words[2], "hook": words[3], "policy": words[4]});
+            let rule =
+                json!({"family": words[0], "table": words[1], "chain": words[2], "expr": [last]});
+            let lack = judge(&chain, &[&rule], &[(6443, "tcp")], true);
+            assert_eq!(
+                lack.map(|lack| lack.fix).unwrap_or_default(),
+                expect,
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! `xebec halt`: ends what a stopped server or agent has left running, and deletes its data if asked.
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cli::install::HaltArgs;
+use crate::{data_dir, machine};
+
+pub async fn run(HaltArgs { data_dir, purge }: HaltArgs) -> Result<()> {
+    ensure!(machine::is_root(), "ending containers needs root: use sudo");
+    if !data_dir.exists() {
+        return Ok(());
+    }
+    // It holds each process by a file.
+    crate::process::raise_file_limit();
+    let _seized = data_dir::seize(&data_dir)?;
+    node::halt(&data_dir)
+        .await
+        .context("cannot halt the node")?;
+    if purge {
+        node::wipe(&data_dir)
+            .and_then(|()| node::remove_tree(&data_dir.join("server")))
+            .with_context(|| format!("cannot delete the data in {}", data_dir.display()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,215 @@
+//! `xebec install`: binary, unit and configuration of a master or node, and its start. Run again, it changes only what differs.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{check, status};
+use crate::cli::install::{InstallArgs, Role};
+use crate::cli::{ClusterArgs, ServerArgs};
+use crate::join_token::JoinToken;
+use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
+use crate::{config_file, data_dir, machine, patience, whole_file};
+
+/// Image archives that packages bring.
+const IMAGES: &str = "/usr/share/xebec/images";
+const TOKEN: &str = "XEBEC_TOKEN=";
+const START_LIMIT: Duration = Duration::from_secs(180);
+
+pub async fn run(args: InstallArgs) -> Result<()> {
+    let (role, service) = (&args.role, args.role.service());
+    refuse_what_cannot_be(&args)?;
+    let token = role
+        .token()
+        .map(str::parse::<JoinToken>)
+        .transpose()
+        .context("--token")?;
+    if !args.no_start && !args.skip_checks {
+        check::report(role, false)
+            .await
+            .context("nothing was installed (--skip-checks goes on)")?;
+    }
+    let program = place_program(service)?;
+    let mut changed = !service.pid().is_some_and(|pid| {
+        // The kernel adds "(deleted)" once the file was replaced.
+        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|runs| runs == Path::new(program))
+    });
+    changed |= place_unit(service, program)?;
+    if let Some(settings) = &args.settings {
+        fs::create_dir_all(CONFIG_DIR)?;
+        if let Ok(previous) = fs::read(service.config_file()) {
+            whole_file::write_private(&service.previous_config_file(), previous)?;
+        }
+        whole_file::write_private(
+            &service.config_file(),
+            config_file::render(service.role, settings),
+        )?;
+        changed = true;
+    }
+    if token.is_some() {
+        set_token(service, token.as_ref())?;
+    }
+    if role.node().is_some() {
+        provide_images(role.data_dir())?;
+    }
+    service::reload()?;
+    service.control(&["enable"])?;
+    println!(
+        "{} is installed; its configuration is {}.",
+        service.name(),
+        service.config_file().display()
+    );
+    if args.no_start {
+        return Ok(());
+    }
+    if changed || service.property("ActiveState")? != "active" {
+        start(service).await?;
+    }
+    // It was needed once, and lets others join.
+    set_token(service, None)?;
+    match role {
+        Role::Server(args) => greet(args).await,
+        Role::Agent(_) => {
+            println!("This node has joined; `kubectl get nodes` shows it.");
+            Ok(())
+        }
+    }
+}
+
+fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
+    let (role, service) = (&args.role, args.role.service());
+    ensure!(machine::is_root(), "installing needs root: use sudo");
+    ensure!(
+        args.no_start || service::systemd_runs(),
+        "this machine does not run systemd: let its service manager run `xebec {}` with the same flags",
+        service.role
+    );
+    if let Some(other) = Service::configured().find(|other| *other != service) {
+        bail!(
+            "{} is installed here: remove it first with `xebec uninstall --purge`",
+            other.name()
+        );
+    }
+    if let Role::Server(server) = role {
+        ensure!(
+            !server.cluster_reset,
+            "--cluster-reset runs once: stop the service and give it to `xebec server`"
+        );
+    }
+    data_dir::check(role.data_dir())
+}
+
+/// The path that the service runs.
+fn place_program(service: Service) -> Result<&'static str> {
+    let own = std::env::current_exe()?;
+    if own == Path::new(PACKAGED) && service.has_packaged_unit() {
+        return Ok(PACKAGED);
+    }
+    place(Path::new(LOCAL), &fs::read(own)?, 0o755)?;
+    Ok(LOCAL)
+}
+
+/// Whether the unit has changed.
+fn place_unit(service: Service, program: &str) -> Result<bool> {
+    let file = service.unit_file();
+    if program == LOCAL {
+        return place(&file, service.unit.as_bytes(), 0o644);
+    }
+    // One from before the package would hide the package's.
+    let is_stale = fs::read_to_string(&file).is_ok_and(|unit| unit.contains(LOCAL));
+    if is_stale {
+        service.control(&["disable"])?;
+        whole_file::remove(&file)?;
+    }
+    Ok(is_stale)
+}
+
+/// Writes a file if it differs; whether it did.
+fn place(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
+    if fs::read(file).is_ok_and(|there| there == content) {
+        return Ok(false);
+    }
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    whole_file::write(file, content, mode).map(|()| true)
+}
+
+/// Other variables of the file stay, such as those of a proxy.
+fn set_token(service: Service, token: Option<&JoinToken>) -> Result<()> {
+    let file = service.environment_file();
+    let text = match file.exists() {
+        true => {
+            text_file::read(&file).with_context(|| format!("cannot read {}", file.display()))?
+        }
+        false => String::new(),
+    };
+    let others = text.lines().filter(|line| !line.starts_with(TOKEN));
+    let mut text: String = others.flat_map(|line| [line, "\n"]).collect();
+    text.extend(token.map(|token| format!("{TOKEN}{token}\n")));
+    match text.is_empty() {
+        true => whole_file::remove(&file),
+        false => whole_file::write_private(&file, text),
+    }
+}
+
+fn provide_images(data_dir: &Path) -> Result<()> {
+    let images = data_dir.join("agent/images");
+    whole_file::private_folder(&images)?;
+    for archive in fs::read_dir(IMAGES).into_iter().flatten().flatten() {
+        let link = images.join(archive.file_name());
+        if link.symlink_metadata().is_err() {
+            std::os::unix::fs::symlink(archive.path(), link)?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts the service anew, and waits until it is ready or has ended.
+async fn start(service: Service) -> Result<()> {
+    let (name, before) = (service.name(), service.property("InvocationID")?);
+    println!("Starting {name}.");
+    service.control(&["restart", "--no-block"])?;
+    let is_ready = patience::until(START_LIMIT, async || {
+        ensure!(service.property("InvocationID")? != before);
+        match service.property("SubState")?.as_str() {
+            "running" => Ok(true),
+            "auto-restart" | "failed" | "dead" => Ok(false),
+            state => bail!("{state}"),
+        }
+    });
+    let what = match is_ready.await {
+        Ok(true) => return Ok(()),
+        Ok(false) => "has ended, and systemd keeps trying",
+        Err(_) => "is still starting",
+    };
+    bail!(
+        "{name} {what}. Its log (journalctl -u {name}) ends with:\n{}",
+        service.log()
+    )
+}
+
+async fn greet(args: &ServerArgs) -> Result<()> {
+    let cluster = ClusterArgs::at(&args.data_dir);
+    if !args.disable_agent {
+        let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
+        let client = cluster.client().await?;
+        patience::until(START_LIMIT, async || {
+            let nodes = status::nodes(&client).await?;
+            let own = nodes
+                .iter()
+                .find(|node| node.metadata.name.as_ref() == Some(&name));
+            ensure!(
+                own.is_some_and(status::is_ready),
+                "the node {name} is not Ready: see `journalctl -u xebec-server`"
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    println!(
+        "This master is ready.\n\n  export KUBECONFIG={}\n  kubectl get nodes",
+        cluster.path().display()
+    );
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! `xebec uninstall`: undoes `xebec install`. The configuration goes last, so that a run that broke off can be repeated.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{halt, member};
+use crate::cli::install::{HaltArgs, UninstallArgs};
+use crate::cli::{self, ClusterArgs, DATA_DIR};
+use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
+use crate::{config_file, machine, patience, whole_file};
+
+const LEAVE_LIMIT: Duration = Duration::from_secs(20);
+
+pub async fn run(UninstallArgs { purge }: UninstallArgs) -> Result<()> {
+    ensure!(machine::is_root(), "uninstalling needs root: use sudo");
+    let services: Vec<_> = Service::configured().collect();
+    if services.is_empty() {
+        println!("No service of Xebec is installed here.");
+    }
+    for service in services {
+        remove(service, purge).await?;
+    }
+    Ok(())
+}
+
+async fn remove(service: Service, purge: bool) -> Result<()> {
+    let (name, config) = (service.name(), service.config_file());
+    let settings = config_file::read(&config, &cli::subcommand(service.role))?;
+    let named = settings.get("data-dir").and_then(|dir| dir.as_str());
+    // A service runs in the root directory.
+    let data_dir = Path::new("/").join(named.unwrap_or(DATA_DIR));
+    if purge && service == Service::SERVER && service.pid().is_some() {
+        leave_cluster(&data_dir).await.context(
+            "nothing was removed, since this master could not leave its cluster (to go on: systemctl stop xebec-server)",
+        )?;
+    }
+    let has_own_unit = service.unit_file().exists();
+    if has_own_unit || service.has_packaged_unit() {
+        service.control(&["disable"])?;
+        if service::systemd_runs() {
+            service.control(&["stop"])?;
+            // Only a unit that has failed is still known.
+            let _ = service.control(&["reset-failed"]);
+        }
+    }
+    halt::run(HaltArgs {
+        data_dir: data_dir.clone(),
+        purge,
+    })
+    .await?;
+    let mut files = vec![service.unit_file()];
+    files.extend([PACKAGED, LOCAL].map(|program| PathBuf::from(format!("{program}.previous"))));
+    if purge {
+        files.extend([
+            service.environment_file(),
+            service.previous_config_file(),
+            config,
+            LOCAL.into(),
+        ]);
+    }
+    files.iter().try_for_each(|file| whole_file::remove(file))?;
+    service::reload()?;
+    if purge {
+        // Only empty ones go.
+        let _ = [Path::new(CONFIG_DIR), &data_dir].map(std::fs::remove_dir);
+        println!(
+            "{name} is removed with its data. If its cluster goes on: kubectl delete node NAME"
+        );
+    } else {
+        println!(
+            "{name} and its pods are stopped. {CONFIG_DIR} and {} stay: `xebec install {}` goes on with them, `xebec uninstall --purge` deletes them.",
+            data_dir.display(),
+            service.role
+        );
+    }
+    Ok(())
+}
+
+/// Otherwise the other masters would count on this one's vote.
+async fn leave_cluster(data_dir: &Path) -> Result<()> {
+    let cluster = ClusterArgs::at(data_dir);
+    let client = cluster.client().await?;
+    let masters = patience::until(Duration::ZERO, async || member::list(&client).await).await?;
+    let own = &masters.own.id;
+    if masters
+        .members
+        .iter()
+        .all(|master| master.id == *own || !master.votes)
+    {
+        return Ok(());
+    }
+    // This one ends when it is removed, so another one is asked.
+    let mut others = masters.members.iter().filter(|master| master.id != *own);
+    let other = others.find_map(|master| master.api_url.as_deref());
+    let other = cluster
+        .client_of(other.context("no other master runs")?)
+        .await?;
+    patience::until(LEAVE_LIMIT, async || {
+        if member::list(&other)
+            .await?
+            .members
+            .iter()
+            .any(|master| master.id == *own)
+        {
+            member::remove(&other, own).await?;
+        }
+        Ok(())
+    })
+    .await?;
+    println!("This master has left its cluster.");
+    Ok(())
+}

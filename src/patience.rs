@@ -1,0 +1,25 @@
+//! Waiting for what nobody announces: a service that starts, a machine that comes back.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tokio::time::{Instant, sleep, timeout};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// One look at a server that hangs must not use up the whole time.
+const LOOK_LIMIT: Duration = Duration::from_secs(15);
+
+/// Looks until all is well; after `limit` the last complaint is the error.
+pub async fn until<T>(limit: Duration, mut look: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let begun = Instant::now();
+    loop {
+        match timeout(LOOK_LIMIT, look())
+            .await
+            .context("no answer")
+            .flatten()
+        {
+            Err(_) if begun.elapsed() < limit => sleep(LOOK_EVERY).await,
+            outcome => return outcome,
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The systemd services of a master and of a node: their files, and what systemd says of them.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+
+use crate::machine::output;
+
+pub const CONFIG_DIR: &str = "/etc/xebec";
+/// Where a package has the binary.
+pub const PACKAGED: &str = "/usr/bin/xebec";
+/// Where it is without a package.
+pub const LOCAL: &str = "/usr/local/bin/xebec";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Service {
+    /// The subcommand that it runs.
+    pub role: &'static str,
+    /// Its unit, for a binary at [`LOCAL`].
+    pub unit: &'static str,
+}
+
+impl Service {
+    pub const SERVER: Self = Self {
+        role: "server",
+        unit: include_str!("../systemd/xebec-server.service"),
+    };
+    pub const AGENT: Self = Self {
+        role: "agent",
+        unit: include_str!("../systemd/xebec-agent.service"),
+    };
+    pub const ALL: [Self; 2] = [Self::SERVER, Self::AGENT];
+
+    /// Those that this machine is configured for.
+    pub fn configured() -> impl Iterator<Item = Self> {
+        Self::ALL
+            .into_iter()
+            .filter(|service| service.config_file().exists())
+    }
+
+    pub fn name(self) -> String {
+        format!("xebec-{}", self.role)
+    }
+
+    pub fn config_file(self) -> PathBuf {
+        format!("{CONFIG_DIR}/{}.yaml", self.role).into()
+    }
+
+    /// The configuration as it was before `xebec install` last changed it.
+    pub fn previous_config_file(self) -> PathBuf {
+        self.config_file().with_extension("yaml.previous")
+    }
+
+    pub fn environment_file(self) -> PathBuf {
+        self.config_file().with_extension("env")
+    }
+
+    pub fn unit_file(self) -> PathBuf {
+        format!("/etc/systemd/system/{}.service", self.name()).into()
+    }
+
+    pub fn has_packaged_unit(self) -> bool {
+        Path::new(&format!("/lib/systemd/system/{}.service", self.name())).exists()
+    }
+
+    /// `systemctl ARGUMENTS NAME`
+    pub fn control(self, arguments: &[&str]) -> Result<String> {
+        output("systemctl", &[arguments, &[&self.name()]].concat())
+    }
+
+    pub fn property(self, name: &str) -> Result<String> {
+        self.control(&["show", "--value", "--property", name])
+    }
+
+    /// Its process, while it has one.
+    pub fn pid(self) -> Option<u32> {
+        self.property("MainPID")
+            .ok()?
+            .parse()
+            .ok()
+            .filter(|pid| *pid != 0)
+    }
+
+    /// The end of what it has logged.
+    pub fn log(self) -> String {
+        let arguments = [
+            "--unit",
+            &self.name(),
+            "--lines=8",
+            "--output=cat",
+            "--no-pager",
+        ];
+        output("journalctl", &arguments).unwrap_or_default()
+    }
+}
+
+/// Whether the machine was booted with systemd.
+pub fn systemd_runs() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+/// Lets systemd read the units again.
+pub fn reload() -> Result<()> {
+    if systemd_runs() {
+        output("systemctl", &["daemon-reload"])?;
+    }
+    Ok(())
+}
