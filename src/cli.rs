@@ -16,6 +16,7 @@ pub mod peers;
 pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
+pub mod upgrade;
 
 pub use parse::{parse, subcommand};
 
@@ -54,6 +55,11 @@ pub enum Command {
     ///
     /// It takes the flags of `xebec install`. Without a role it checks the installed one, or else for a first master.
     Check(install::CheckArgs),
+    /// Change the version of the whole cluster, one machine at a time, or go back.
+    ///
+    /// It reaches machines over SSH, tries the new version on all of them, and saves a snapshot. It stops at the first doubt;
+    /// a machine that does not get healthy goes back to its old version. Containers keep running.
+    Upgrade(upgrade::UpgradeArgs),
     /// Run a master: datastore, API server, scheduler and controllers, and a node agent beside them.
     ///
     /// The first start makes the cluster's certificates and prints where the admin kubeconfig is. Everything lives under

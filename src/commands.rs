@@ -15,6 +15,7 @@ mod status;
 mod store;
 mod token;
 mod uninstall;
+mod upgrade;
 
 use anyhow::{Context, Result};
 
@@ -41,6 +42,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Install(args) => runtime()?.block_on(install::run(args)),
         Command::Uninstall(args) => runtime()?.block_on(uninstall::run(args)),
         Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),
+        Command::Upgrade(args) => runtime()?.block_on(upgrade::run(args)),
         Command::Halt(args) => runtime()?.block_on(halt::run(args)),
         Command::Completion { shell } => manual::completion(shell),
         Command::Manual { folder } => manual::pages(&folder),

@@ -31,14 +31,24 @@ fn only_address() -> Option<IpAddr> {
                 .iter()
                 .any(|start| name.starts_with(start))
     };
-    let devices = nix::ifaddrs::getifaddrs()
-        .ok()?
-        .filter(|device| !is_virtual(&device.interface_name));
-    let mut addresses = devices.filter_map(|device| Some(device.address?.as_sockaddr_in()?.ip()));
-    addresses
-        .next()
-        .filter(|_| addresses.next().is_none())
-        .map(IpAddr::V4)
+    let mut own = addresses().filter(|(device, _)| !is_virtual(device));
+    let (_, first) = own.next()?;
+    own.next().is_none().then_some(first)
+}
+
+/// Whether this machine is the one with that address.
+pub fn has_address(address: IpAddr) -> bool {
+    address.is_loopback() || addresses().any(|(_, own)| own == address)
+}
+
+fn addresses() -> impl Iterator<Item = (String, IpAddr)> {
+    let devices = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    devices.filter_map(|device| {
+        Some((
+            device.interface_name,
+            device.address?.as_sockaddr_in()?.ip().into(),
+        ))
+    })
 }
 
 /// The address that a master tells others, by its flags.

@@ -32,7 +32,7 @@ impl NodeLossArgs {
     }
 }
 
-fn time(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn time(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).ok_or("not a time such as 1m30s")
 }
 

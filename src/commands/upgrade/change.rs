@@ -1,0 +1,112 @@
+//! The change of one machine: restart, watch, and back again if it does not get well.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use super::health::{self, Cluster};
+use super::remote::{Build, Remote};
+use crate::cli::upgrade::UpgradeArgs;
+use crate::patience::until;
+
+pub struct Change<'a> {
+    pub remote: Remote<'a>,
+    pub from: Build,
+    pub to: Build,
+}
+
+impl Change<'_> {
+    /// Up: the leader is the last master, so that leadership moves once, and nodes follow. Down: nodes come first.
+    pub fn order(&self) -> (bool, bool) {
+        let machine = self.remote.machine;
+        (
+            machine.is_master == (self.to.version < self.from.version),
+            machine.leads,
+        )
+    }
+
+    pub async fn carry_out(&self, cluster: &Cluster, args: &UpgradeArgs) -> Result<()> {
+        let name = &self.remote.machine.name;
+        let pods = until(args.timeout, async || {
+            cluster.are_well(|_| true).await?;
+            cluster.pods(name).await
+        });
+        let pods = pods.await?;
+        println!("{name}: restarting with {}", self.to);
+        if let Err(doubt) = self.restart("switch", &self.to, cluster, args).await {
+            let log = self.remote.run(&["log"]).await.unwrap_or_default();
+            println!("{name}: {doubt:#}\n{log}");
+            return Err(match self.revert(cluster, args).await {
+                Ok(()) => anyhow!(
+                    "{name} did not get well with {}, and runs {} again",
+                    self.to,
+                    self.from
+                ),
+                Err(error) => error.context(format!(
+                    "{name} did not get well, and is not back at {}",
+                    self.from
+                )),
+            });
+        }
+        // Pods also fail for reasons of their own, so this stops the upgrade and undoes nothing.
+        until(args.timeout, async || {
+            health::unharmed(&pods, &cluster.pods(name).await?)
+        })
+        .await?;
+        println!("{name}: healthy");
+        Ok(())
+    }
+
+    async fn revert(&self, cluster: &Cluster, args: &UpgradeArgs) -> Result<()> {
+        let name = &self.remote.machine.name;
+        let serve = async |own| {
+            until(Duration::ZERO, async || {
+                cluster
+                    .masters_serve(|master| (master == name) == own)
+                    .await
+            })
+            .await
+        };
+        if self.remote.machine.is_master && serve(true).await.is_ok() {
+            serve(false)
+                .await
+                .context("its restart could cost the majority")?;
+        }
+        println!("{name}: going back to {}", self.from);
+        self.restart("revert", &self.from, cluster, args).await
+    }
+
+    /// Takes the step; one start of the service must then get well and stay so.
+    async fn restart(
+        &self,
+        step: &str,
+        build: &Build,
+        cluster: &Cluster,
+        args: &UpgradeArgs,
+    ) -> Result<()> {
+        let machine = self.remote.machine;
+        let is_well = async || {
+            let running = self.remote.running().await?;
+            ensure!(running.build == *build, "it runs {}", running.build);
+            cluster.are_well(|name| name == machine.name).await?;
+            Ok((running, cluster.heartbeat(&machine.name).await?))
+        };
+        self.remote.run(&[step]).await?;
+        let (started, first) = until(args.timeout, is_well).await?;
+        tokio::time::sleep(args.settle).await;
+        let running = until(args.timeout, async || {
+            let (running, heartbeat) = is_well().await?;
+            // A Node stays Ready for a while without any agent.
+            ensure!(
+                !machine.has_node || heartbeat != first,
+                "its agent does not report"
+            );
+            Ok(running)
+        });
+        ensure!(
+            running.await? == started,
+            "its service ended after the start"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,245 @@
+//! The cluster's machines, and whether they are well, as any version's API tells it.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+use futures::future::{select_ok, try_join_all};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::api::ListParams;
+use kube::{Api, Client, ResourceExt};
+
+use crate::cli::ClusterArgs;
+use crate::commands::{member, status};
+
+pub struct Machine {
+    pub name: String,
+    pub address: IpAddr,
+    pub is_master: bool,
+    pub leads: bool,
+    pub has_node: bool,
+    /// Where a master serves etcd's API.
+    pub store_url: Option<String>,
+}
+
+pub struct Cluster {
+    /// Masters first, each kind by name.
+    pub machines: Vec<Machine>,
+    masters: Vec<(String, Client)>,
+}
+
+impl Cluster {
+    /// Nodes in `skipped`, and those that run a kubelet, are no concern.
+    pub async fn find(args: &ClusterArgs, skipped: &[String]) -> Result<Self> {
+        let client = args.client().await?;
+        let mut members = member::list(&client).await?.members;
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut nodes = status::nodes(&client).await?;
+        for name in skipped {
+            let is_known = members.iter().any(|member| member.name == *name)
+                || nodes.iter().any(|node| node.name_any() == *name);
+            ensure!(is_known, "--skip: the cluster has no machine {name:?}");
+        }
+        nodes.retain(|node| runs_xebec(node) && !skipped.contains(&node.name_any()));
+        let (mut machines, mut masters) = (Vec::new(), Vec::new());
+        for member in members {
+            let url = member.api_url.with_context(|| {
+                format!(
+                    "the master {} is down: start it, or run `xebec member remove {}`",
+                    member.name, member.id
+                )
+            })?;
+            masters.push((member.name.clone(), args.client_of(&url).await?));
+            machines.push(Machine {
+                address: url
+                    .trim_start_matches("https://")
+                    .parse::<std::net::SocketAddr>()?
+                    .ip(),
+                is_master: true,
+                leads: member.leads,
+                has_node: nodes
+                    .extract_if(.., |node| node.name_any() == member.name)
+                    .count()
+                    > 0,
+                store_url: member.client_urls.into_iter().next(),
+                name: member.name,
+            });
+        }
+        for node in nodes {
+            let name = node.name_any();
+            machines.push(Machine {
+                address: address_of(&node)
+                    .with_context(|| format!("the node {name} has no InternalIP"))?,
+                name,
+                is_master: false,
+                leads: false,
+                has_node: true,
+                store_url: None,
+            });
+        }
+        Ok(Self { machines, masters })
+    }
+
+    /// A master that serves now.
+    pub async fn client(&self) -> Result<Client> {
+        let asked = self.masters.iter().map(|(_, client)| {
+            Box::pin(async move { serves(client).await.map(|()| client.clone()) })
+        });
+        Ok(select_ok(asked).await?.0)
+    }
+
+    /// These masters serve current data, and vote.
+    pub async fn masters_serve(&self, which: impl Fn(&str) -> bool) -> Result<()> {
+        let asked =
+            self.masters
+                .iter()
+                .filter(|(name, _)| which(name))
+                .map(async |(name, client)| {
+                    serves(client)
+                        .await
+                        .with_context(|| format!("the master {name}"))?;
+                    let members = member::list(client).await?.members;
+                    let is_whole = members.len() == self.masters.len()
+                        && members.iter().all(|member| member.votes);
+                    ensure!(is_whole, "a master is joining or leaving");
+                    let is_announced = members
+                        .iter()
+                        .any(|member| member.name == *name && member.api_url.is_some());
+                    ensure!(is_announced, "the master {name} has not announced itself");
+                    Ok(())
+                });
+        try_join_all(asked).await.map(drop)
+    }
+
+    /// These machines serve, and their nodes are Ready.
+    pub async fn are_well(&self, which: impl Fn(&str) -> bool) -> Result<()> {
+        self.masters_serve(&which).await?;
+        for node in status::nodes(&self.client().await?).await? {
+            let name = node.name_any();
+            let counts = which(&name)
+                && self
+                    .machines
+                    .iter()
+                    .any(|machine| machine.has_node && machine.name == name);
+            ensure!(
+                !counts || status::is_ready(&node),
+                "the node {name} is not Ready"
+            );
+        }
+        Ok(())
+    }
+
+    /// When a node's agent last reported.
+    pub async fn heartbeat(&self, node: &str) -> Result<Option<MicroTime>> {
+        let leases = Api::<Lease>::namespaced(self.client().await?, "kube-node-lease");
+        Ok(leases
+            .get_opt(node)
+            .await?
+            .and_then(|lease| lease.spec?.renew_time))
+    }
+
+    /// The pods of a node that are meant to keep running.
+    pub async fn pods(&self, node: &str) -> Result<Vec<PodState>> {
+        let of_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
+        let pods = Api::<Pod>::all(self.client().await?).list(&of_node).await?;
+        Ok(pods.items.iter().filter_map(PodState::of).collect())
+    }
+}
+
+/// A list is answered only by a master that has caught up with the leader.
+async fn serves(client: &Client) -> Result<()> {
+    status::api(client).await?;
+    Api::<Node>::all(client.clone())
+        .list(&ListParams::default().limit(1))
+        .await?;
+    Ok(())
+}
+
+fn runs_xebec(node: &Node) -> bool {
+    let info = node
+        .status
+        .as_ref()
+        .and_then(|status| status.node_info.as_ref());
+    info.is_some_and(|info| info.kubelet_version.contains("+xebec"))
+}
+
+/// Parsed, since a node writes it itself and it goes into a command line.
+fn address_of(node: &Node) -> Option<IpAddr> {
+    let mut addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
+    addresses
+        .find(|address| address.type_ == "InternalIP")?
+        .address
+        .parse()
+        .ok()
+}
+
+pub struct PodState {
+    uid: String,
+    name: String,
+    is_ready: bool,
+    restarts: i32,
+}
+
+impl PodState {
+    fn of(pod: &Pod) -> Option<Self> {
+        let goes_on = pod.metadata.deletion_timestamp.is_none()
+            && pod.spec.as_ref()?.restart_policy.as_deref() == Some("Always");
+        let status = pod.status.as_ref().filter(|_| goes_on)?;
+        let containers = status.container_statuses.as_deref().unwrap_or_default();
+        Some(Self {
+            uid: pod.uid()?,
+            name: format!("{}/{}", pod.namespace()?, pod.name_any()),
+            is_ready: !containers.is_empty() && containers.iter().all(|container| container.ready),
+            restarts: containers
+                .iter()
+                .map(|container| container.restart_count)
+                .sum(),
+        })
+    }
+}
+
+/// Pods that were ready are so still, with the same containers.
+pub fn unharmed(before: &[PodState], now: &[PodState]) -> Result<()> {
+    for was in before.iter().filter(|was| was.is_ready) {
+        if let Some(is) = now.iter().find(|is| is.uid == was.uid) {
+            ensure!(
+                is.restarts == was.restarts,
+                "a container of the pod {} has restarted",
+                is.name
+            );
+            ensure!(is.is_ready, "the pod {} is no longer ready", is.name);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_harm_to_ready_pods_is_a_doubt() {
+        let pod = |(uid, is_ready, restarts): (&str, bool, i32)| {
+            [PodState {
+                uid: uid.into(),
+                name: String::new(),
+                is_ready,
+                restarts,
+            }]
+        };
+        for (before, now, is_well) in [
+            (("a", true, 1), ("a", true, 1), true),
+            (("a", true, 1), ("a", true, 2), false),
+            (("a", true, 1), ("a", false, 1), false),
+            (("a", false, 1), ("a", false, 2), true),
+            (("a", true, 1), ("b", false, 0), true),
+        ] {
+            assert_eq!(
+                unharmed(&pod(before), &pod(now)).is_ok(),
+                is_well,
+                "{before:?} {now:?}"
+            );
+        }
+    }
+}
