@@ -64,8 +64,17 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     if args.no_start {
         return Ok(());
     }
-    if changed || service.property("ActiveState")? != "active" {
-        start(service).await?;
+    let worked = service.property("ActiveState")? == "active";
+    if (changed || !worked)
+        && let Err(error) = start(service).await
+    {
+        if worked && args.settings.is_some() {
+            fs::rename(service.previous_config_file(), service.config_file())?;
+            set_token(service, None)?;
+            service.control(&["restart", "--no-block"])?;
+            bail!("{error}\nThe previous configuration is back.");
+        }
+        return Err(error);
     }
     // It was needed once, and lets others join.
     set_token(service, None)?;
@@ -180,7 +189,7 @@ async fn start(service: Service) -> Result<()> {
     });
     let what = match is_ready.await {
         Ok(true) => return Ok(()),
-        Ok(false) => "has ended, and systemd keeps trying",
+        Ok(false) => "has ended",
         Err(_) => "is still starting",
     };
     bail!(
