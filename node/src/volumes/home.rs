@@ -30,12 +30,10 @@ impl Home {
         // The kernel's table of mounts has no links.
         let agent_dir = std::fs::canonicalize(agent_dir)?;
         let home = Home {
-            root: agent_dir.join(DIRECTORY),
+            root: make_root(&agent_dir)?,
         };
-        std::fs::create_dir_all(&home.root)?;
         // As a kubelet's: what pods keep is not for every user of the machine.
         std::fs::set_permissions(&home.root, Permissions::from_mode(0o750))?;
-        take_over_pods(&agent_dir.join(PODS), &home.pods())?;
         for directory in [home.pods(), home.plugins(), home.registry()] {
             std::fs::create_dir_all(directory)?;
         }
@@ -93,20 +91,15 @@ pub(crate) fn leave(agent_dir: &Path) -> io::Result<()> {
     ours.try_for_each(std::fs::remove_file)
 }
 
-/// Earlier versions had the pods elsewhere. Containers that run remember the old paths, so a link stays.
-fn take_over_pods(old: &Path, pods: &Path) -> io::Result<()> {
-    let link = old.with_extension("link");
-    let is_directory = std::fs::symlink_metadata(old).is_ok_and(|about| about.is_dir());
-    if is_directory && !pods.exists() {
-        let _ = std::fs::remove_file(&link);
-        symlink(Path::new(DIRECTORY).join(PODS), &link)?;
-        std::fs::rename(old, pods)?;
+/// The first release has its pods in the agent's directory itself. They stay there: that version knows their mounts by this path, and
+/// after a way back it would delete through mounts that it does not know.
+fn make_root(agent_dir: &Path) -> io::Result<PathBuf> {
+    let root = agent_dir.join(DIRECTORY);
+    if !root.exists() && agent_dir.join(PODS).is_dir() {
+        symlink(".", &root)?;
     }
-    // Also if the agent ended between the two.
-    if link.is_symlink() && !old.is_symlink() && !old.exists() {
-        std::fs::rename(link, old)?;
-    }
-    Ok(())
+    std::fs::create_dir_all(&root)?;
+    std::fs::canonicalize(root)
 }
 
 /// Leads a path to `root`, or its parts where it is a directory that others use too; whether it does now. Not if a kubelet has it, though
@@ -174,20 +167,17 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_earlier_versions_are_taken_over() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let [old, new] = [PODS, "kubelet/pods"].map(|name| directory.path().join(name));
-        std::fs::create_dir_all(old.join("uid")).expect("made");
-        std::fs::create_dir_all(directory.path().join(DIRECTORY)).expect("made");
-        let check = || {
-            take_over_pods(&old, &new).expect("moved");
-            assert!(new.join("uid").is_dir() && old.join("uid").is_dir());
-        };
-        check();
-        check();
-        // As when the agent ends before the link has its name.
-        std::fs::rename(&old, old.with_extension("link")).expect("renamed");
-        check();
+    fn pods_of_the_first_release_stay_where_they_are() {
+        for (has_pods, expect) in [(true, ""), (false, DIRECTORY)] {
+            let directory = tempfile::tempdir().unwrap();
+            let agent = directory.path().canonicalize().unwrap();
+            if has_pods {
+                std::fs::create_dir(agent.join(PODS)).unwrap();
+            }
+            for _start in 0..2 {
+                assert_eq!(make_root(&agent).unwrap(), agent.join(expect));
+            }
+        }
     }
 
     #[test]
