@@ -3,6 +3,7 @@
 mod acknowledged;
 mod agree;
 mod append;
+pub mod available;
 mod fence;
 mod lease;
 mod linear;

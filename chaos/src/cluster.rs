@@ -132,15 +132,33 @@ impl Cluster {
     }
 
     pub fn start_member(&mut self, number: usize) -> Result<()> {
-        let program = self.program(number).to_owned();
+        let program = self.program(&self.members[number]).to_owned();
         let command = self.network.command(number, &program);
         self.members[number].start(command, &program)
     }
 
+    /// Stops the member or agent on a host, and starts it with the newer program or the older one. Answers its name.
+    pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
+        let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
+        let member = member.context("no such host")?;
+        member.stop().await?;
+        member.upgraded = newer;
+        let name = member.name.clone();
+        if let Some(agent) = host.checked_sub(self.members.len()) {
+            self.start_agent(agent)?;
+            let health = format!("/api/v1/nodes/{name}/proxy/healthz");
+            crate::wait::until(limit, async || self.api(0)?.get(&health, ASK_LIMIT).await).await?;
+        } else {
+            self.start_member(host)?;
+            self.await_answer(host, limit).await?;
+        }
+        Ok(name)
+    }
+
     /// What the member runs, or will run when it is started again.
-    fn program(&self, number: usize) -> &Path {
+    fn program(&self, member: &Member) -> &Path {
         match &self.setting.upgrade_to {
-            Some(newer) if self.members[number].upgraded => newer,
+            Some(newer) if member.upgraded => newer,
             _ => &self.setting.program,
         }
     }

@@ -3,8 +3,8 @@
 //! request that one of its endpoints could have answered, and whether a pod was bound or run twice.
 
 mod bindings;
-mod requests;
-mod workload;
+pub mod requests;
+pub mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -124,7 +124,7 @@ fn start_size(args: &RolloutArgs) -> usize {
 }
 
 /// One client without a part in the cluster asks every node's port, another one, a node itself, the Service's own address.
-fn clients(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<SocketAddr>)>> {
+pub fn clients(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<SocketAddr>)>> {
     let agents = cluster.agents.len();
     let node = |number| cluster.address(cluster.agent_host(number));
     let ports = (0..agents).map(|number| (node(number), workload::NODE_PORT).into());
@@ -190,7 +190,7 @@ fn tell(number: usize, run: &Run) {
 }
 
 /// What the containers left behind: by their pods' uids, the node of each one that was started.
-fn read(starts: &Path) -> Result<Starts> {
+pub fn read(starts: &Path) -> Result<Starts> {
     let mut found = Starts::new();
     for file in std::fs::read_dir(starts)? {
         let file = file?;

@@ -22,7 +22,7 @@ use crate::load::{self, Pace, Shared};
 use crate::observe::{Observed, watch_leader};
 use crate::random::Random;
 use crate::report;
-use crate::volumes;
+use crate::{upgrade, volumes};
 
 #[derive(Args, Clone)]
 pub struct RunArgs {
@@ -46,12 +46,16 @@ pub struct RunArgs {
     /// The server: a program that takes etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// A newer server: each member runs it from its first rolling restart on, as in an upgrade.
+    /// A newer server. At the level `cluster`, masters and real nodes change to it and back while leaders are killed (root). At other
+    /// levels, or with a list of faults, each member runs it from its first rolling restart on.
     #[arg(long, value_name = "FILE")]
     pub upgrade_to: Option<PathBuf>,
+    /// How long a client may be without an answer in an upgrade.
+    #[arg(long, default_value_t = 3.0)]
+    pub leader_change_seconds: f64,
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// Nodes with real containers beside them, at the level `nodes`.
+    /// Nodes with real containers beside them, at the level `nodes` and in an upgrade.
     #[arg(long, default_value_t = 2)]
     pub nodes: usize,
     /// Members' data and logs lie here, and the history if it is wrong. What was there is removed.
@@ -165,8 +169,14 @@ impl RunArgs {
             Level::Cluster => "cluster",
             Level::Nodes => "nodes",
         };
+        let programs = [("program", &self.program), ("upgrade-to", &self.upgrade_to)];
+        let programs = programs.map(|(flag, file)| {
+            file.as_ref()
+                .map(|file| format!(" --{flag} {}", file.display()))
+        });
+        let programs: String = programs.into_iter().flatten().collect();
         format!(
-            "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}"
+            "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}{programs}"
         )
     }
 
@@ -184,6 +194,10 @@ impl RunArgs {
         })
     }
 
+    fn is_upgrade(&self) -> bool {
+        self.upgrade_to.is_some() && self.level == Level::Cluster && self.faults == ["mixed"]
+    }
+
     fn upgrade_to(&self) -> Result<Option<PathBuf>> {
         let newer = self.upgrade_to.as_ref();
         let newer = newer.map(|newer| {
@@ -197,6 +211,7 @@ impl RunArgs {
     fn kinds(&self, has: Needs) -> Result<(Vec<Kind>, Vec<String>)> {
         let mixed = self.faults == ["mixed"];
         let wanted: Vec<Kind> = match mixed {
+            true if self.is_upgrade() => Vec::new(),
             true => Kind::all().collect(),
             false => self
                 .faults
@@ -270,8 +285,8 @@ impl Load {
 /// Disks that can be full: large enough for the store's own reserve.
 const DISK_BYTES: u64 = 320 << 20;
 
-/// Runs and checks.
-pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
+/// The cluster that the run needs, its faults, and why others are left out.
+fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
     let root = nix::unistd::geteuid().is_root();
     let slow_fsync = beside("libslow_fsync.so")?;
     let clock_offset = beside("libclock_offset.so")?;
@@ -284,8 +299,6 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         nodes: args.level == Level::Nodes,
     };
     let (kinds, left_out) = args.kinds(has)?;
-    let length = Duration::from_secs_f64(args.minutes * 60.0);
-    let steps = schedule(seed, length, &kinds);
     let setting = Setting {
         level: args.level,
         program: args.program()?,
@@ -293,6 +306,7 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         members: args.members,
         agents: match args.level {
             Level::Nodes => args.nodes,
+            Level::Cluster if args.is_upgrade() => args.nodes,
             Level::Store | Level::Cluster => 0,
         },
         folder: args.data_dir.clone(),
@@ -302,7 +316,18 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         disk_bytes: kinds.contains(&Kind::FullDisk).then_some(DISK_BYTES),
         environment: args.environment.clone(),
     };
+    Ok((setting, kinds, left_out))
+}
+
+/// Runs and checks.
+pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
+    let (setting, kinds, left_out) = prepare(args)?;
+    let length = Duration::from_secs_f64(args.minutes * 60.0);
     let mut cluster = Cluster::start(&setting).await?;
+    let containers = match args.is_upgrade() && args.nodes > 0 {
+        true => Some(upgrade::Containers::start(&cluster).await?),
+        false => None,
+    };
     let shared = Rc::new(Shared::new(cluster.urls()));
     let observed = Rc::new(RefCell::new(Observed::default()));
     let start = Instant::now();
@@ -316,13 +341,28 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         observed: observed.clone(),
         start,
     };
-    nemesis.run(&mut cluster, &steps, length).await?;
+    if args.is_upgrade() {
+        upgrade::there_and_back(&nemesis, &mut cluster, length, seed).await?;
+    } else {
+        nemesis
+            .run(&mut cluster, &schedule(seed, length, &kinds), length)
+            .await?;
+    }
     tokio::time::sleep_until(start + length).await;
     heal(&mut cluster).await?;
     let history = load.end(&mut cluster, &shared).await?;
     observer.abort();
+    let of_containers = match containers {
+        Some(containers) => Some(containers.end(&cluster).await?),
+        None => None,
+    };
     cluster.stop().await?;
-    let verdicts = check::all(args.level, &history);
+    let mut verdicts = check::all(args.level, &history);
+    verdicts.extend(of_containers);
+    if args.is_upgrade() {
+        let limit = Duration::from_secs_f64(args.leader_change_seconds);
+        verdicts.push(check::available::verdict(&history, limit));
+    }
     let observed = observed.take();
     Ok(Run {
         seed,

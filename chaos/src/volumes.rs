@@ -29,7 +29,7 @@ use crate::load::pause;
 use crate::random::Random;
 use crate::wait::until;
 
-pub use end::collect;
+pub use end::{collect, nothing_is_mounted};
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const CHANGE_EVERY: Duration = Duration::from_secs(4);

@@ -312,6 +312,20 @@ pub fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
+/// The released binary, unpacked; none if it does not lie beside the project.
+pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
+    let packed = repository().join("../shared/released/3386ab4/xebec.xz");
+    if !packed.is_file() {
+        return Ok(None);
+    }
+    let program = directory.path().join("xebec");
+    let unpack = "xz -dc \"$1\" >\"$2\" && chmod +x \"$2\"";
+    let mut command = Command::new("sh");
+    command.args(["-c", unpack, "sh"]).arg(packed).arg(&program);
+    run(&mut command, "")?.ok()?;
+    Ok(Some(program))
+}
+
 /// The archive of the example's images, built once per target directory.
 pub fn example_images() -> Result<PathBuf> {
     let binary = binary()?;

@@ -19,7 +19,7 @@ mod websocket;
 pub use background::Background;
 pub use certificates::Certificates;
 pub use cluster::{
-    Cluster, binary, clean_data, example_images, free_port, provide_images, repository,
+    Cluster, binary, clean_data, example_images, free_port, provide_images, released, repository,
 };
 pub use command::{Output, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_5, python_clients};

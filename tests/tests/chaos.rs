@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{binary, contains};
+use tests::{binary, contains, released};
 
 /// `chaos COMMAND FLAGS`: what it says.
 fn said(command: &str, flags: &[&str]) -> Result<String> {
@@ -83,4 +83,25 @@ fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
     let said = said("power-loss", &["--points=40", "--transfer-points=8"])?;
     contains(&said, "40 losses of power")?;
     contains(&said, "8 losses of power of a member")
+}
+
+/// Without the released binary this version changes to itself. How long clients wait is judged by the long form.
+#[test]
+fn masters_and_nodes_are_upgraded_and_taken_back_under_load() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let older = released(&directory)?.map_or_else(binary, Ok)?;
+    let said = said(
+        "run",
+        &[
+            "--level=cluster",
+            "--minutes=0",
+            "--seed=1",
+            "--rate=40",
+            "--leader-change-seconds=15",
+            &format!("--program={}", older.display()),
+            &format!("--upgrade-to={}", binary()?.display()),
+        ],
+    )?;
+    ensure!(said.matches("way back of").count() == 5 && said.matches("kill leader").count() == 2);
+    contains(&said, "containers     holds")
 }

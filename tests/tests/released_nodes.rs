@@ -1,33 +1,18 @@
 //! Nodes that joined with a released version go on while their cluster is upgraded: one before the master, one after it. Needs
 //! root, and that version's binary beside the project; without it there is nothing to test.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tests::{
     Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes,
-    repository, run,
+    released, run,
 };
 
 /// What a busy machine may take for one step.
 const PATIENCE: Duration = Duration::from_secs(90);
 const NODES: [&str; 3] = ["master-1", "worker-1", "worker-2"];
-
-/// The released binary, unpacked.
-fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
-    let packed = repository().join("../shared/released/3386ab4/xebec.xz");
-    if !packed.is_file() {
-        return Ok(None);
-    }
-    let program = directory.path().join("xebec");
-    let unpack = "xz -dc \"$1\" >\"$2\" && chmod +x \"$2\"";
-    let mut command = Command::new("sh");
-    command.args(["-c", unpack, "sh"]).arg(packed).arg(&program);
-    run(&mut command, "")?.ok()?;
-    Ok(Some(program))
-}
 
 fn containers(kubectl: &Kubectl) -> Result<String> {
     let path = "jsonpath={.items[*].status.containerStatuses[0].containerID}";

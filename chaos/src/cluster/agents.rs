@@ -57,8 +57,9 @@ impl Cluster {
 
     pub fn start_agent(&mut self, number: usize) -> Result<()> {
         let host = self.agent_host(number);
-        let command = self.network.command(host, &self.setting.program);
-        self.agents[number].start(command, &self.setting.program)
+        let program = self.program(&self.agents[number]).to_owned();
+        let command = self.network.command(host, &program);
+        self.agents[number].start(command, &program)
     }
 
     /// The whole node ends as if it had lost power, but for what it has not written to its disk yet.

@@ -50,7 +50,9 @@ impl Cluster {
     }
 
     async fn xebec(&self, number: usize, arguments: &[&str]) -> Result<String> {
-        let mut command = self.network.command(number, self.program(number));
+        let mut command = self
+            .network
+            .command(number, self.program(&self.members[number]));
         let data = self.members[number].data();
         let output = command
             .args(arguments)

@@ -3,11 +3,15 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
+
+/// How long it may take to end on SIGTERM.
+const STOP_LIMIT: Duration = Duration::from_secs(20);
 
 /// What a member is started with.
 pub struct Member {
@@ -91,6 +95,15 @@ impl Member {
             process.kill().await?;
         }
         Ok(())
+    }
+
+    /// As a service manager stops it.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.signal(Signal::SIGTERM)?;
+        if let Some(process) = &mut self.process {
+            let _ = tokio::time::timeout(STOP_LIMIT, process.wait()).await;
+        }
+        self.kill().await
     }
 
     /// Waits until it ends by itself.

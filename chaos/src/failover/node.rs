@@ -9,12 +9,15 @@ use serde_json::{Value, json};
 use crate::cluster::Api;
 
 const LIMIT: Duration = Duration::from_secs(10);
+/// Label and taint that keep these nodes and their pods apart from real ones.
+const FAKE: &str = "fake";
 
 pub async fn make(api: &mut Api, name: &str) -> Result<()> {
     let resources = json!({"cpu": "64", "memory": "256Gi", "pods": "1000"});
     let node = json!({
         "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
+        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name, FAKE: ""}},
+        "spec": {"taints": [{"key": FAKE, "effect": "NoSchedule"}]},
         "status": {
             "capacity": resources, "allocatable": resources,
             "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
@@ -34,6 +37,7 @@ pub fn pod(name: &str, labels: &Value) -> Value {
             "automountServiceAccountToken": false,
             // Fake nodes have no agent: whatever taints they get must not matter.
             "tolerations": [{"operator": "Exists"}],
+            "nodeSelector": {FAKE: ""},
             "containers": [{
                 "name": "c", "image": "none",
                 "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}},

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
@@ -24,8 +24,6 @@ const CLOCK_SECONDS: [i64; 5] = [-60, -3, 3, 60, 3600];
 const FLAP_EVERY: Duration = Duration::from_millis(700);
 /// How long a member may take to come back before the run goes on without it.
 const BACK_LIMIT: Duration = Duration::from_secs(60);
-/// How long it may take to end on SIGTERM.
-const STOP_LIMIT: Duration = Duration::from_secs(20);
 
 /// What a fault needs of the machine.
 #[derive(Clone, Copy, Debug)]
@@ -86,16 +84,20 @@ impl Nemesis {
             }
             sleep_until(begin).await;
             let text = self.step(cluster, step, until).await?;
-            let note = Note {
-                from: begin - self.start,
-                to: self.start.elapsed(),
-                text,
-            };
-            println!("{:6.1} s: {}", note.from.as_secs_f64(), note.text);
-            self.observed.borrow_mut().notes.push(note);
+            self.note(begin - self.start, text);
             late += Instant::now().saturating_duration_since(until);
         }
         Ok(())
+    }
+
+    /// Tells of something that began then and has ended now.
+    pub fn note(&self, from: Duration, text: String) {
+        println!("{:6.1} s: {text}", from.as_secs_f64());
+        let to = self.start.elapsed();
+        self.observed
+            .borrow_mut()
+            .notes
+            .push(Note { from, to, text });
     }
 
     /// What it did to whom.
@@ -243,16 +245,7 @@ async fn replace(cluster: &mut Cluster, target: usize) -> Result<()> {
 
 async fn rolling_restart(cluster: &mut Cluster) -> Result<()> {
     for number in 0..cluster.members.len() {
-        cluster.members[number].signal(Signal::SIGTERM)?;
-        if timeout(STOP_LIMIT, cluster.members[number].ended())
-            .await
-            .is_err()
-        {
-            cluster.members[number].kill().await?;
-        }
-        cluster.members[number].upgraded = true;
-        cluster.start_member(number)?;
-        cluster.await_answer(number, BACK_LIMIT).await?;
+        cluster.restart(number, true, BACK_LIMIT).await?;
     }
     Ok(())
 }

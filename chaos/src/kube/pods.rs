@@ -16,7 +16,7 @@ use crate::load::pause;
 
 /// Kind, resource and name of what makes pods; the name is also the pods' label.
 pub const WORKLOADS: [(&str, &str, &str); 2] = [
-    ("Deployment", "deployments", "web"),
+    ("Deployment", "deployments", "front"),
     ("StatefulSet", "statefulsets", "db"),
 ];
 const APPS: &str = "/apis/apps/v1/namespaces/default";
@@ -144,7 +144,7 @@ fn note_binding(masters: &Masters, pod: &Json) {
 
 async fn serve_pod(masters: &mut Masters, pod: &Json) -> Result<()> {
     note_binding(masters, pod);
-    if !pod["spec"]["nodeName"].is_string() {
+    if !NODES.iter().any(|node| pod["spec"]["nodeName"] == *node) {
         return Ok(());
     }
     let name = pod["metadata"]["name"].as_str().context("a name")?;

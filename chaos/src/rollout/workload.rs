@@ -41,7 +41,7 @@ pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()>
         "readinessProbe": {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 1},
         // Longer than another master needs to take the pod out of the Service.
         "lifecycle": {"preStop": {"sleep": {"seconds": 5}}},
-        "volumeMounts": [{"name": "starts", "mountPath": "/starts"}],
+        "volumeMounts": [{"name": "starts", "mountPath": "/starts"}, {"name": "memory", "mountPath": "/memory"}],
     });
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
@@ -51,7 +51,7 @@ pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()>
             "template": {"metadata": {"labels": labels}, "spec": {
                 "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 10,
                 "containers": [container],
-                "volumes": [{"name": "starts", "hostPath": {"path": starts}}],
+                "volumes": [{"name": "starts", "hostPath": {"path": starts}}, {"name": "memory", "emptyDir": {"medium": "Memory"}}],
             }},
         },
     });

@@ -96,7 +96,7 @@ async fn nothing_is_left(api: &mut Api) -> Result<()> {
 }
 
 /// No volume of a pod is mounted, and no loop device has a file of this agent.
-fn nothing_is_mounted(data: &Path) -> Result<()> {
+pub fn nothing_is_mounted(data: &Path) -> Result<()> {
     let data = data.display().to_string();
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
     let places = mounts.lines().filter_map(|line| line.split(' ').nth(1));

@@ -1,0 +1,135 @@
+//! The schedule of an upgrade: masters and real nodes change to the newer program and back, one at a time, and the leading master is
+//! killed while the masters' versions differ. Containers and the clients of their Service must notice nothing.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::time::sleep;
+
+use crate::check::{Findings, Verdict};
+use crate::cluster::Cluster;
+use crate::failover::leading;
+use crate::faults::Nemesis;
+use crate::random::Random;
+use crate::rollout::{self, requests::Clients, workload};
+use crate::volumes::nothing_is_mounted;
+use crate::wait::until;
+
+const PODS: usize = 4;
+const LIMIT: Duration = Duration::from_secs(120);
+/// Clients work with each mixture of versions for this long.
+const BETWEEN: Duration = Duration::from_secs(3);
+
+/// Real pods behind a Service, and its clients.
+pub struct Containers {
+    /// Each container notes its start here.
+    starts: PathBuf,
+    pods: Vec<String>,
+    clients: Clients,
+}
+
+impl Containers {
+    pub async fn start(cluster: &Cluster) -> Result<Self> {
+        let starts = std::path::absolute(cluster.folder().join("starts"))?;
+        std::fs::create_dir(&starts)?;
+        let mut api = cluster.api(0)?;
+        workload::create(&mut api, &starts, PODS).await?;
+        workload::await_done(&mut api, PODS, LIMIT).await?;
+        let pods = workload::await_gone(&mut api, PODS, LIMIT).await?;
+        let hosts = rollout::clients(cluster)?;
+        let clients = tokio::task::spawn_blocking(|| Clients::start(hosts)).await??;
+        Ok(Self {
+            starts,
+            pods,
+            clients,
+        })
+    }
+
+    /// Judges them, and lets the agents remove them.
+    pub async fn end(self, cluster: &Cluster) -> Result<Verdict> {
+        let tally = self.clients.take();
+        drop(self.clients);
+        let mut findings = Findings::default();
+        findings.looked_at = tally.requests;
+        for (at, address, why) in tally.told {
+            findings.add(|| {
+                format!(
+                    "{:.1?} before the end {address} lost a request, one of {}: {why}",
+                    at.elapsed(),
+                    tally.lost
+                )
+            });
+        }
+        for (pod, starts) in rollout::read(&self.starts)? {
+            if starts.len() != 1 || !self.pods.contains(&pod) {
+                findings.add(|| format!("the pod {pod} is new, or has started again: {starts:?}"));
+            }
+        }
+        let mut api = cluster.api(0)?;
+        workload::change(&mut api, 0, None).await?;
+        let removed = until(LIMIT, async || {
+            workload::await_gone(&mut api, 0, Duration::ZERO).await?;
+            cluster
+                .agents
+                .iter()
+                .try_for_each(|agent| nothing_is_mounted(&agent.data()))
+        });
+        if let Err(error) = removed.await {
+            findings.add(|| format!("the older agents do not remove the pods: {error:#}"));
+        }
+        Ok(findings.finish(
+            "containers",
+            "no container restarts, their Service loses no request, and the older agents can remove them afterwards",
+        ))
+    }
+}
+
+/// Up and down, once at least, until `length` has passed.
+pub async fn there_and_back(
+    nemesis: &Nemesis,
+    cluster: &mut Cluster,
+    length: Duration,
+    seed: u64,
+) -> Result<()> {
+    let mut random = Random::new(seed);
+    loop {
+        for newer in [true, false] {
+            change_all(nemesis, cluster, newer, &mut random).await?;
+        }
+        if nemesis.start.elapsed() >= length {
+            return Ok(());
+        }
+    }
+}
+
+async fn change_all(
+    nemesis: &Nemesis,
+    cluster: &mut Cluster,
+    newer: bool,
+    random: &mut Random,
+) -> Result<()> {
+    let masters = cluster.members.len();
+    let mut hosts: Vec<usize> = (0..masters + cluster.agents.len()).collect();
+    random.shuffle(&mut hosts);
+    let kill_after = hosts
+        .iter()
+        .filter(|host| **host < masters)
+        .nth(random.index(masters.max(2) - 1));
+    let way = if newer { "upgrade" } else { "way back" };
+    for host in &hosts {
+        let begin = nemesis.start.elapsed();
+        let name = cluster.restart(*host, newer, LIMIT).await?;
+        nemesis.note(begin, format!("{way} of {name}"));
+        sleep(BETWEEN).await;
+        if Some(host) == kill_after {
+            let (leader, begin) = (leading(cluster).await?, nemesis.start.elapsed());
+            cluster.members[leader].kill().await?;
+            sleep(BETWEEN).await;
+            cluster.start_member(leader)?;
+            cluster.await_answer(leader, LIMIT).await?;
+            nemesis.note(begin, format!("kill leader [{leader}]"));
+        }
+    }
+    Ok(())
+}
