@@ -31,6 +31,9 @@ build: setup
 	@echo "==> Building xebec"
 	@cargo build --release --locked --bin xebec
 
+package: setup
+	@packaging/package.sh
+
 images:
 	@scripts/build-example-image.sh "$(CARGO_TARGET_DIR)/xebec-example.tar"
 

@@ -5,6 +5,7 @@
 #
 # The archive holds docker.io/library/xebec-example:1 and :2, which differ in XEBEC_EXAMPLE_VERSION and in what they
 # serve on port 8080 (/ and /cgi-bin/whoami). The same busybox gives the same archive, byte for byte.
+# For another processor: ARCH names it, BUSYBOX its busybox, and RUNNER an emulator.
 set -eu
 
 fail() {
@@ -14,14 +15,14 @@ fail() {
 
 [ $# -eq 1 ] || fail "usage: $0 OUTPUT.tar"
 output=$1
-busybox=$(command -v busybox) || fail "busybox is not installed: apt-get install busybox-static"
+busybox=${BUSYBOX:-$(command -v busybox)} || fail "busybox is not installed: apt-get install busybox-static"
 if ldd "$busybox" >/dev/null 2>&1; then
     fail "$busybox needs shared libraries: apt-get install busybox-static"
 fi
-case $(uname -m) in
+case ${ARCH:-$(uname -m)} in
 x86_64) architecture=amd64 ;;
 aarch64) architecture=arm64 ;;
-*) fail "no image for the processor $(uname -m)" ;;
+*) fail "no image for the processor ${ARCH:-$(uname -m)}" ;;
 esac
 
 work=$(mktemp -d)
@@ -43,7 +44,7 @@ mkdir -p "$root/bin" "$root/etc" "$root/var/www/cgi-bin" "$root/root" "$root/pro
 mkdir -m 1777 "$root/tmp"
 cp "$busybox" "$root/bin/busybox"
 chmod 755 "$root/bin/busybox"
-for applet in $("$busybox" --list); do
+for applet in $(${RUNNER:-} "$busybox" --list); do
     [ "$applet" = busybox ] || ln -s busybox "$root/bin/$applet"
 done
 echo 'root:x:0:0:root:/root:/bin/sh

@@ -12,6 +12,7 @@ command -v openssl >/dev/null || packages+=(openssl)
 command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v python3 >/dev/null || packages+=(python3)
 command -v xz >/dev/null || packages+=(xz-utils)
+command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)
 # A container that runs the tests may lack what ext4 needs to grow in use.
 command -v mkfs.xfs >/dev/null || packages+=(xfsprogs)
 python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
@@ -68,3 +69,13 @@ install_python_client() { # install_python_client NAME PACKAGE...
 install_python_client etcd3 'etcd3==0.12.0' 'protobuf<4' 'tenacity<7'
 install_python_client patroni 'patroni[etcd3]==4.1.5' 'psycopg2-binary>=2.9'
 install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
+
+# A fresh root of this distribution, with systemd and SSH and no compiler: the test of the packages boots it.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/root"
+if [ ! -d "$folder" ] && [ "$(id -u)" = 0 ]; then
+    echo "==> Making a fresh root"
+    rm -rf --one-file-system "$folder.part"
+    unshare --mount mmdebstrap --quiet --variant=minbase --include=systemd,dbus,openssh-server,iproute2,procps,curl \
+        "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
+    mv "$folder.part" "$folder"
+fi

@@ -1,0 +1,35 @@
+# A step of package.sh: one file for a machine without a network. It holds a repository of apt with Xebec, the example's image, kubectl,
+# and all that they depend on in the distribution that builds it.
+system=$(. /etc/os-release && echo "$ID$VERSION_ID")
+bundle=$work/xebec-bundle
+mkdir -p "$bundle/packages/partial" "$work/lists/partial"
+# As on a machine of $ARCH on which nothing is installed.
+fetch() {
+    apt-get -qq -o "APT::Architecture=$debian_arch" -o "APT::Architectures=$debian_arch" -o APT::Sandbox::User=root \
+        -o Dir::State::status=/dev/null -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" \
+        -o "Dir::Cache::archives=$bundle/packages" -o Debug::NoLocking=1 "$@" >/dev/null
+}
+fetch update
+fetch satisfy --download-only --no-install-recommends "$depends, busybox-static"
+
+dpkg-deb --extract "$bundle"/packages/busybox-static_* "$work/busybox"
+rm -r "$bundle"/packages/{partial,busybox-static_*}
+ARCH=$ARCH RUNNER=${runner[*]} BUSYBOX=$(find "$work/busybox" -path '*/bin/busybox') \
+    scripts/build-example-image.sh "$work/example/usr/share/xebec/images/xebec-example.tar"
+install -D -m 644 -t "$work/example/usr/share/doc/xebec-example" "$work/busybox/usr/share/doc/busybox-static/copyright"
+printf '%s\n' "Depends: xebec" "Description: image of Xebec's example, made of the distribution's busybox-static" |
+    deb "$work/example" xebec-example "$bundle/packages"
+
+[ -n "${runner[*]}" ] || : "${KUBECTL:=$(command -v kubectl || true)}"
+if [ -n "${KUBECTL:-}" ]; then
+    install -D "$KUBECTL" "$work/kubectl/usr/bin/kubectl"
+    printf '%s\n' "Depends: xebec" "Conflicts: kubectl, kubernetes-client" "Description: kubectl for a machine that has none" |
+        deb "$work/kubectl" xebec-kubectl "$bundle/packages"
+else
+    echo "warning: the bundle has no kubectl; name one for $ARCH with KUBECTL=FILE" >&2
+fi
+
+cp "$OUT/xebec_${version}_$debian_arch.deb" "$bundle/packages"
+(cd "$bundle/packages" && dpkg-scanpackages . >Packages 2>/dev/null)
+sed "s/@SYSTEM@/$system $ARCH/" packaging/install-bundle.sh | install /dev/stdin "$bundle/install"
+pack "$work" xebec-bundle >"$OUT/xebec-bundle-$version-$system-$ARCH.tar"

@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Builds all packages of one architecture into $OUT. The same commit and tools give the same bytes.
+#
+#   ARCH=aarch64    cross-compiles
+#   BINARY=FILE     packs that binary, and compiles nothing
+#   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]
+#   LEVEL=1         compresses sooner
+set -euo pipefail
+cd "$(dirname "$0")/.."
+umask 022
+: "${ARCH:=$(uname -m)}" "${OUT:=dist}" "${CARGO_TARGET_DIR:=$PWD/target}" "${LEVEL:=9}"
+: "${SOURCE_DATE_EPOCH:=$(git log -1 --format=%ct)}"
+export LC_ALL=C TZ=UTC SOURCE_DATE_EPOCH
+
+fail() { echo "error: $*" >&2; exit 1; }
+# pack FOLDER NAME: a tar stream in which only names, modes and contents count.
+pack() { tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --directory "$1" "$2"; }
+
+case $ARCH in
+    x86_64) debian_arch=amd64 ;;
+    aarch64) debian_arch=arm64 ;;
+    *) fail "ARCH=$ARCH: there are x86_64 and aarch64" ;;
+esac
+triple=$ARCH-unknown-linux-gnu
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+name=xebec-$version-$ARCH
+summary='Kubernetes control plane and node agent in one binary'
+description='Xebec runs the API server, scheduler, controllers and node agent of Kubernetes,
+with an embedded Raft datastore in place of etcd. The package starts nothing:
+"xebec install" makes the machine a master or a node.'
+mkdir -p "$OUT"
+OUT=$(realpath "$OUT")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+for step in tools binary tree deb rpm bundle; do
+    echo "==> Packages for $ARCH: $step"
+    . "packaging/$step.sh"
+done
+(cd "$OUT" && sha256sum xebec[-_]* >SHA256SUMS && ls -lh)

@@ -1,0 +1,22 @@
+# A step of package.sh: the files as they lie below /usr/local, the archive of them, and `root`: the same as packages install them.
+tree=$work/$name
+xebec() { "${runner[@]}" "$BINARY" "$@"; }
+put() { install -D -m 644 /dev/stdin "$tree/$1"; }
+
+install -D "$BINARY" "$tree/bin/xebec"
+install -D -m 644 -t "$tree/lib/systemd/system" systemd/*.service
+install -D -m 644 -t "$tree/share/xebec/examples" examples/*
+install -D -m 644 -t "$tree/share/doc/xebec" README.md CHANGELOG.md LICENSE NOTICE
+install -D -m 644 -t "$tree/share/doc/xebec/docs" docs/*.md
+xebec completion bash | put share/bash-completion/completions/xebec
+xebec completion zsh | put share/zsh/site-functions/_xebec
+xebec completion fish | put share/fish/vendor_completions.d/xebec.fish
+xebec manual "$tree/share/man/man1"
+gzip -9n "$tree"/share/man/man1/*
+python3 packaging/sbom.py "$triple" "$OUT/$name.cdx.json" "$tree/share/doc/xebec/THIRD-PARTY-LICENSES"
+pack "$work" "$name" | gzip "-${LEVEL}n" >"$OUT/$name.tar.gz"
+
+root=$work/root
+mkdir "$root"
+mv "$tree" "$root/usr"
+sed -i 's,/usr/local/bin/xebec,/usr/bin/xebec,' "$root"/usr/lib/systemd/system/*
