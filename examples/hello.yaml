@@ -1,5 +1,5 @@
 # One of everything that a first look needs: a web server in three copies with probes, configuration and a secret,
-# a Service in front, a Job, a ReplicationController and a DaemonSet. The image is built by `make up`; no registry is asked.
+# a Service in front, a Job, a ReplicationController and a DaemonSet. The image comes with the bundle and with `make up`; no registry is asked.
 apiVersion: v1
 kind: ConfigMap
 metadata:

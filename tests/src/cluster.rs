@@ -34,7 +34,7 @@ const ALONE: [&str; 3] = [
 /// One server, stopped and cleaned when dropped.
 pub struct Cluster {
     directory: tempfile::TempDir,
-    arguments: Vec<String>,
+    pub arguments: Vec<String>,
     port: u16,
     with_node: bool,
     /// The system's limit for the server; that of the tests without it.
@@ -45,7 +45,12 @@ pub struct Cluster {
 impl Cluster {
     /// A control plane without a node.
     pub fn control_plane() -> Result<Self> {
-        Self::start(&ALONE, false)
+        Self::control_plane_and(&[])
+    }
+
+    /// The same with further flags.
+    pub fn control_plane_and(flags: &[&str]) -> Result<Self> {
+        Self::start(&[&ALONE, flags].concat(), false)
     }
 
     /// A control plane that may open so many files and no more.

@@ -62,7 +62,7 @@ pub fn from_conda() -> Option<PathBuf> {
 }
 
 /// Where the test setup keeps what it has installed.
-pub(crate) fn cache() -> Option<PathBuf> {
+pub fn cache() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME")
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache")));

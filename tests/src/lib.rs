@@ -10,6 +10,7 @@ mod etcd;
 mod hosts;
 mod kubectl;
 mod machine;
+mod pages;
 mod process;
 mod store_cluster;
 mod wait;
@@ -21,11 +22,12 @@ pub use certificates::Certificates;
 pub use cluster::{
     Cluster, binary, clean_data, example_images, free_port, provide_images, released, repository,
 };
-pub use command::{Output, contains, from_conda, run};
+pub use command::{Output, cache, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_5, python_clients};
 pub use hosts::{Host, Network};
 pub use kubectl::{Kubectl, kubectls};
 pub use machine::{Machine, ready_nodes, token, xebec};
+pub use pages::{bare, block, nothing_left_out};
 pub use process::Process;
 pub use store_cluster::{StoreCluster, StoreMember};
 pub use wait::{eventually, eventually_async};

@@ -1,79 +1,33 @@
-//! The pages for operators, followed to the letter: every command in the `sh` blocks of `docs/ha.md` and
-//! `docs/operations.md` is run here from the page's own text, on machines that are namespaces with a network, a name, an
-//! /etc, a /var/lib and a /usr/local/bin of their own. Needs root.
+//! The pages for operators, followed to the letter: every command in the `sh` blocks of `docs/ha.md`,
+//! `docs/operations.md` and `docs/backups.md` is run here from the page's own text, on machines that are namespaces with a network,
+//! a name and a /var/lib of their own. Needs root.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::{Host, Network, Process, binary, contains, eventually, kubectls, repository, run};
+use tests::{
+    Host, Network, Process, bare, binary, block, contains, eventually, kubectls, nothing_left_out,
+    repository, run,
+};
 
 /// What a busy machine may take for one step.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const PAGES: [&str; 2] = ["docs/ha.md", "docs/operations.md"];
-
-/// As much of systemd as the pages need: starts what the unit says, with the environment that it names.
-const SYSTEMCTL: &str = r#"#!/bin/sh
-set -eu
-[ "$1 $2" = "enable --now" ]
-unit=/etc/systemd/system/$3.service
-set -a
-. "$(sed -n 's/^EnvironmentFile=-//p' "$unit")"
-exec $(sed -n 's/^ExecStart=//p' "$unit")
-"#;
+const PAGES: [&str; 3] = ["docs/ha.md", "docs/operations.md", "docs/backups.md"];
 
 /// Makes a machine out of the directory `$1` with the name `$2`, and holds it until it is killed.
 const MACHINE: &str = r#"
 set -eu
-for of in etc usr/local/bin; do
-    mkdir -p "$1/$of" "$1/work/$of"
-    mount -t overlay overlay -o "lowerdir=/$of,upperdir=$1/$of,workdir=$1/work/$of" "/$of"
-done
 mkdir -p "$1/var/lib"
 mount --bind "$1/var/lib" /var/lib
 hostname "$2"
 touch "$1/up"
 exec sleep infinity
 "#;
-
-/// The blocks of a page, by the heading that they stand under.
-fn blocks(page: &str) -> Result<Vec<(String, Vec<String>)>> {
-    let text = std::fs::read_to_string(repository().join(page))?;
-    let (mut heading, mut found, mut inside) = (String::new(), Vec::new(), false);
-    for line in text.lines() {
-        match line {
-            "```sh" => {
-                inside = true;
-                found.push((heading.clone(), Vec::new()));
-            }
-            "```" => inside = false,
-            _ if inside => {
-                let (_, block) = found.last_mut().context("pushed above")?;
-                block.push(line.to_owned());
-            }
-            _ if line.starts_with('#') => heading = line.trim_start_matches(['#', ' ']).to_owned(),
-            _ => {}
-        }
-    }
-    Ok(found)
-}
-
-/// A command without what is said about it.
-fn bare(line: &str) -> String {
-    line.split(" # ").next().unwrap_or(line).trim().to_owned()
-}
-
-/// The block of that number under a heading.
-fn block(page: &str, heading: &str, number: usize) -> Result<Vec<String>> {
-    let all = blocks(page)?;
-    let mut under = all.into_iter().filter(|(found, _)| found == heading);
-    let block = under.nth(number).map(|(_, block)| block);
-    block.with_context(|| format!("{page} has no block {number} under {heading:?}"))
-}
 
 /// A machine; what was started there last goes on.
 struct Machine {
@@ -106,7 +60,7 @@ impl Machine {
         })
     }
 
-    /// A shell on this machine, in a clone of the repository.
+    /// A shell on this machine.
     fn shell(&self, script: &str) -> Command {
         let namespace = format!("/proc/{}/ns", self.holder.pid());
         let root = self.directory.path();
@@ -115,9 +69,8 @@ impl Machine {
         command
             .arg(format!("--mount={namespace}/mnt"))
             .arg(format!("--uts={namespace}/uts"))
-            .arg(format!("--wd={}", root.join("clone").display()))
+            .arg(format!("--wd={}", root.display()))
             .args(["sh", "-euc", script])
-            .env("CARGO_TARGET_DIR", root.join("target"))
             .env("PATH", format!("{}:{path}", root.join("bin").display()))
             .env("KUBECONFIG", "/var/lib/xebec/server/admin.kubeconfig");
         command
@@ -148,24 +101,13 @@ impl Machine {
     }
 }
 
-/// The commands that a machine has, and a clone in which the binary is built.
+/// The commands that a machine has.
 fn furnish(root: &Path) -> Result<()> {
-    let (bin, built) = (root.join("bin"), root.join("target/dist"));
+    let bin = root.join("bin");
     std::fs::create_dir_all(&bin)?;
-    std::fs::create_dir_all(&built)?;
-    std::fs::create_dir_all(root.join("clone"))?;
     symlink(binary()?, bin.join("xebec"))?;
-    symlink(binary()?, built.join("xebec"))?;
-    symlink(
-        repository().canonicalize()?.join("systemd"),
-        root.join("clone/systemd"),
-    )?;
     let kubectl = kubectls().into_iter().next_back().context("no kubectl")?;
-    symlink(kubectl, bin.join("kubectl"))?;
-    std::fs::write(bin.join("systemctl"), SYSTEMCTL)?;
-    let executable = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(bin.join("systemctl"), executable)?;
-    Ok(())
+    Ok(symlink(kubectl, bin.join("kubectl"))?)
 }
 
 /// Whoever follows the pages: knows what stands for what in them, and what was run already.
@@ -199,7 +141,7 @@ impl Operator {
             let goes_on = here.contains("xebec server") && !here.contains("--cluster-reset");
             if here.starts_with("export ") || here.starts_with("cd ") {
                 before += &format!("{here}\n");
-            } else if goes_on || here.starts_with("systemctl enable") {
+            } else if goes_on {
                 machine.start(&format!("{before}exec env {here}"))?;
             } else {
                 said = machine.run(&format!("{before}{here}"))?;
@@ -221,16 +163,14 @@ fn every_command_of_the_operators_pages_does_what_they_say() -> Result<()> {
     operator.means("FILE", &snapshot.display().to_string());
     let mut machines = three_masters(&network, &mut operator)?;
     look_and_rotate(&mut operator, &mut machines[0])?;
-    back_up(&mut operator, &mut machines[0], &snapshot)?;
     lose_the_majority(&mut operator, machines)?;
     let mut last = Machine::new(network.host(14)?, "master-4")?;
-    let page = block(PAGES[0], "When all are lost", 1)?;
+    let page = block(PAGES[2], "Restore", 0)?;
     operator.follow(&mut last, &page)?;
     contains(&last.run("kubectl get configmaps")?, "kept-after-all")?;
-    nothing_left_out(&operator.run)
+    nothing_left_out(&PAGES, &operator.run)
 }
 
-/// Three masters, the last by systemd's unit.
 fn three_masters(network: &Network, operator: &mut Operator) -> Result<[Machine; 3]> {
     let mut first = Machine::new(network.host(11)?, "master-1")?;
     let mut second = Machine::new(network.host(12)?, "master-2")?;
@@ -244,16 +184,7 @@ fn three_masters(network: &Network, operator: &mut Operator) -> Result<[Machine;
     voters(&first, 2)?;
 
     operator.means("192.0.2.12", &third.host.address.to_string());
-    operator.means("$XEBEC_TOKEN", &token);
-    third.run("mkdir -p /etc/systemd/system")?;
-    let unit = block(PAGES[0], "With systemd", 0)?;
-    let (enable, files) = unit.split_last().context("commands")?;
-    operator.follow(&mut third, files)?;
-    third.run("! command -v systemd-analyze || systemd-analyze verify systemd/*.service")?;
-    third.run("echo 'disable-agent: true' >> /etc/xebec/server.yaml")?;
-    operator.follow(&mut third, std::slice::from_ref(enable))?;
-    let token_file = third.run("stat -c %a /etc/xebec/server.env")?;
-    ensure!(token_file.trim() == "600", "the token may be read by all");
+    operator.follow(&mut third, &block(PAGES[0], heading, 1)?)?;
     voters(&first, 3)?;
     Ok([first, second, third])
 }
@@ -291,12 +222,6 @@ fn told(machine: &Machine, both: bool) -> Result<()> {
     })
 }
 
-fn back_up(operator: &mut Operator, machine: &mut Machine, snapshot: &Path) -> Result<()> {
-    operator.follow(machine, &block(PAGES[1], "Back up", 0)?)?;
-    // Both pages save one.
-    std::fs::remove_file(snapshot).context("the snapshot was saved")
-}
-
 /// One master is removed, then only one is left, then none: what there is then is a snapshot and the server token.
 fn lose_the_majority(operator: &mut Operator, machines: [Machine; 3]) -> Result<()> {
     let [mut first, mut second, mut third] = machines;
@@ -314,7 +239,7 @@ fn lose_the_majority(operator: &mut Operator, machines: [Machine; 3]) -> Result<
     first.run("kubectl create configmap kept-after-all")?;
     other_store_cas(operator, &mut first)?;
     fewer_controllers(operator, &mut first)?;
-    let page = block(PAGES[0], "When all are lost", 0)?;
+    let page = block(PAGES[2], "Take a snapshot now", 0)?;
     let token = operator.follow(&mut first, &page)?;
     operator.means("K10…", &token);
     first.kill()
@@ -356,27 +281,16 @@ fn controllers(machine: &Machine) -> Result<usize> {
     Ok(number.parse()?)
 }
 
-/// Whoever writes a command on one of the pages makes this test run it.
-fn nothing_left_out(run: &BTreeSet<String>) -> Result<()> {
-    for page in PAGES {
-        for (heading, lines) in blocks(page)? {
-            for line in lines {
-                let command = bare(&line);
-                ensure!(
-                    command.is_empty() || run.contains(&command),
-                    "{page}, {heading}: no test runs {command:?}"
-                );
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Commands of `xebec` in the midst of a sentence or of a table have flags that the binary knows.
 #[test]
 fn commands_in_sentences_are_commands() -> Result<()> {
     let mut looked_at = 0;
-    for page in [PAGES[0], PAGES[1], "docs/security.md", "README.md"] {
+    for page in PAGES.into_iter().chain([
+        "docs/install.md",
+        "docs/upgrades.md",
+        "docs/security.md",
+        "README.md",
+    ]) {
         let text = std::fs::read_to_string(repository().join(page))?;
         let spans = text.split('`').skip(1).step_by(2);
         // One is what the server says, not a command.

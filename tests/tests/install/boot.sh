@@ -1,0 +1,41 @@
+# boot.sh ROOT FOLDER NAME: boots systemd on a copy of ROOT, with processes, mounts, devices and cgroups of its own.
+set -eu
+root=$1 folder=$2 name=$3
+
+if [ $$ != 1 ]; then
+    grep -E '^\S+ /sys/fs/cgroup\S* cgroup2? ' /proc/mounts >"$folder/cgroups"
+    while read -r _ point _; do
+        own=$point/${folder##*/}
+        mkdir "$own"
+        [ "${point##*/}" != cpuset ] || cp "$point/cpuset.cpus" "$point/cpuset.mems" "$own"
+        echo $$ >"$own/cgroup.procs"
+    done <"$folder/cgroups"
+    exec unshare --pid --mount --uts --ipc --cgroup --kill-child sh "$0" "$@"
+fi
+
+cp -a "$root" "$folder/root"
+mount --bind "$folder/root" "$folder/root"
+cd "$folder/root"
+mount -t proc proc proc
+mount -t sysfs -o ro sysfs sys
+mount -t tmpfs tmpfs sys/fs/cgroup
+while read -r _ point kind options _; do
+    mkdir -p ".$point"
+    mount -t "$kind" -o "$options" cgroup ".$point"
+done <"$folder/cgroups"
+mount -t tmpfs -o mode=755 tmpfs dev
+cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
+ln -s pts/ptmx dev/ptmx
+echo "$name" >etc/hostname
+: >etc/machine-id
+: >etc/resolv.conf
+# These would change the kernel that the tests run on, or look for a network.
+for unit in systemd-sysctl.service systemd-binfmt.service systemd-modules-load.service systemd-remount-fs.service \
+    proc-sys-fs-binfmt_misc.automount getty.target timers.target; do
+    ln -s /dev/null "etc/systemd/system/$unit"
+done
+pivot_root . mnt
+umount -l /mnt
+mount --make-rshared /
+ip route delete default
+exec env -i container=other /lib/systemd/systemd

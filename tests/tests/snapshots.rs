@@ -1,0 +1,74 @@
+//! Scheduled snapshots: they are taken, pruned and reported, and a cluster comes back from one.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{Cluster, binary, contains, eventually, run, xebec};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// With a root key that was changed just before, and no restart since.
+#[test]
+fn a_lost_cluster_comes_back_from_a_scheduled_snapshot() -> Result<()> {
+    let kept = tempfile::tempdir()?;
+    let folder = kept.path().join("snapshots");
+    std::fs::write(&folder, "a file is in the way")?;
+    let mut cluster = Cluster::control_plane_and(&[
+        "--etcd-snapshot-schedule-cron=@every 1s",
+        "--etcd-snapshot-retention=2",
+        &format!("--etcd-snapshot-dir={}", folder.display()),
+    ])?;
+    let (kubectl, kubeconfig, server) = (
+        cluster.kubectl()?,
+        cluster.kubeconfig(),
+        cluster.data_dir().join("server"),
+    );
+    let status = || xebec(&kubeconfig, &["status"]);
+    eventually("the failure is told", PATIENCE, || {
+        contains(&status()?, "snapshot of node-1 failed: cannot create")
+    })?;
+    kubectl.run("create secret generic kept --from-literal=k=v")?;
+    let keys = server.join("encryption.key");
+    std::fs::write(
+        &keys,
+        format!(
+            "new:{}=\r\n{}",
+            "A".repeat(43),
+            std::fs::read_to_string(&keys)?
+        ),
+    )?;
+    xebec(&kubeconfig, &["secrets-encrypt", "rotate-keys"])?;
+
+    std::fs::remove_file(&folder)?;
+    let files = || -> Result<Vec<PathBuf>> {
+        let all = std::fs::read_dir(&folder)?
+            .flatten()
+            .map(|entry| entry.path());
+        Ok(all
+            .filter(|file| file.extension().is_some_and(|end| end == "snapshot"))
+            .collect())
+    };
+    let first = eventually("one is taken", PATIENCE, || files()?.pop().context("none"))?;
+    eventually("it gives way to newer ones", PATIENCE, || {
+        ensure!(!first.exists() && files()?.len() == 2);
+        Ok(())
+    })?;
+    let said = status()?;
+    ensure!(said.contains("s ago") && !said.contains("failed"), "{said}");
+
+    cluster.kill()?;
+    let token = std::fs::read_to_string(server.join("token"))?;
+    std::fs::remove_dir_all(&server)?;
+    let mut restore = Command::new(binary()?);
+    restore.args(["snapshot", "restore"]).arg(&files()?[0]);
+    run(restore.arg("--data-dir").arg(server.join("store")), "")?.ok()?;
+    cluster.arguments.push(format!("--token={}", token.trim()));
+    cluster.spawn()?;
+    cluster.wait_ready()?;
+    contains(
+        &kubectl.run("get secret kept -o jsonpath={.data.k}")?,
+        "dg==",
+    )
+}
