@@ -13,6 +13,7 @@ use api_server::{
     ensure_security_objects,
 };
 use controllers::{AddressBlock, InvalidAddressBlock, Options, SignAccountToken, SigningAuthority};
+use futures::future::LocalBoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -93,7 +94,21 @@ impl ControlPlane {
     ///
     /// # Errors
     /// A setting that cannot be, an address that is taken, certificates that cannot be used.
-    pub async fn start(
+    #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+    pub fn start(
+        config: ControlPlaneConfig,
+        pki: Pki,
+        store: Arc<dyn Store>,
+        leadership: Leadership,
+        living: LivingMasters,
+        extensions: Vec<Arc<dyn Extension>>,
+    ) -> LocalBoxFuture<'static, Result<Self, ControlPlaneError>> {
+        Box::pin(Self::start_parts(
+            config, pki, store, leadership, living, extensions,
+        ))
+    }
+
+    async fn start_parts(
         config: ControlPlaneConfig,
         pki: Pki,
         store: Arc<dyn Store>,

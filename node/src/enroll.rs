@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
@@ -138,7 +139,12 @@ pub struct Enrolled {
 ///
 /// # Errors
 /// See [`EnrollError`]; a wrong CA is found before the token is sent.
-pub async fn enroll(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
+#[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+pub fn enroll(config: EnrollConfig) -> BoxFuture<'static, Result<Enrolled, EnrollError>> {
+    Box::pin(enroll_node(config))
+}
+
+async fn enroll_node(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
     let files = Files::open(&config.directory)?;
     if let Some(certificate) = files.client_certificate()? {
         let found = certificate.node_name();

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use k8s_cri::v1::{CgroupDriver, StatusResponse};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::RwLock;
@@ -52,7 +53,16 @@ const STOP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the node agent until `shutdown`. Containers keep running when it ends: the next start takes them over.
 /// The certificates of a node that is `enrolled` are kept good; those of any other are somebody else's to renew.
-pub async fn run(
+#[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+pub fn run(
+    config: AgentConfig,
+    enrolled: Option<Enrolled>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), AgentError>> {
+    Box::pin(run_agent(config, enrolled, shutdown))
+}
+
+async fn run_agent(
     config: AgentConfig,
     enrolled: Option<Enrolled>,
     shutdown: CancellationToken,

@@ -42,6 +42,12 @@ fn main() {
     }
     let column = |at: usize| missing.iter().map(|tool| tool[at]).collect::<Vec<_>>();
     println!("cargo::error=building Xebec needs {}", column(0).join(", "));
-    println!("cargo::error=on Debian and Ubuntu: apt-get install {}", column(2).join(" "));
-    println!("cargo::error=on Fedora: dnf install {}", column(3).join(" "));
+    println!(
+        "cargo::error=on Debian and Ubuntu: apt-get install {}",
+        column(2).join(" ")
+    );
+    println!(
+        "cargo::error=on Fedora: dnf install {}",
+        column(3).join(" ")
+    );
 }

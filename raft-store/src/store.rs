@@ -27,6 +27,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinHandle;
@@ -99,8 +100,9 @@ impl Drop for Inner {
 impl Store {
     /// Opens or creates the member in `config.data_dir` and returns once it may serve: after replay of everything
     /// that was committed, and, as the only member, as leader.
-    pub async fn open(config: Config) -> Result<Store, OpenError> {
-        open::open(config).await
+    #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+    pub fn open(config: Config) -> BoxFuture<'static, Result<Store, OpenError>> {
+        Box::pin(open::open(config))
     }
 
     /// Reads keys; linearizable unless `serializable`.

@@ -28,13 +28,7 @@ pub async fn run(args: StoreArgs) -> Result<()> {
     let auto_compaction = args.state.auto_compaction()?;
     let corrupt_check = args.state.corrupt_check()?;
     let (config, options) = configure(&args)?;
-    if config
-        .listen_peer_urls
-        .iter()
-        .any(|url| url.starts_with("https://"))
-    {
-        check_peer_files(&config.peer_tls)?;
-    }
+    check_peer_files(&config)?;
     if args.state.force_new_cluster {
         let path = config.data_dir.clone();
         tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&path)).await??;
@@ -237,7 +231,11 @@ fn tls(args: &StoreArgs) -> Result<Option<Arc<rustls::ServerConfig>>> {
     Ok(Some(files.server_config()?))
 }
 
-fn check_peer_files(tls: &raft_store::PeerTls) -> Result<()> {
+fn check_peer_files(config: &raft_store::Config) -> Result<()> {
+    let (urls, tls) = (&config.listen_peer_urls, &config.peer_tls);
+    if !urls.iter().any(|url| url.starts_with("https://")) {
+        return Ok(());
+    }
     if let (Some(cert), Some(key)) = (&tls.cert_file, &tls.key_file) {
         pem_file::identity(("peer-cert-file", cert), ("peer-key-file", key))?;
     }

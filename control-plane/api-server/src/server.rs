@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api_client::Backend;
 use api_machinery::{KindTable, Status};
+use futures::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -74,7 +75,15 @@ impl ApiServer {
     ///
     /// # Errors
     /// When the address is taken, or the store does not answer.
-    pub async fn start(config: Config, store: Arc<dyn Store>) -> Result<Self, StartError> {
+    #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+    pub fn start(
+        config: Config,
+        store: Arc<dyn Store>,
+    ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_parts(config, store))
+    }
+
+    async fn start_parts(config: Config, store: Arc<dyn Store>) -> Result<Self, StartError> {
         let listener = bound(config.listen).await?;
         let root_key = config.encryption_key.as_deref();
         let (store, encryption) = patiently(|| sealed(store.clone(), root_key)).await?;

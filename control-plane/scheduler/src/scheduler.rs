@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use api_client::{Backend, Client, EventRecorder, Informer, Informers, User};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -44,7 +45,18 @@ pub struct Shared {
 /// Runs the scheduler until `shutdown` is cancelled. May be run again later in the same process, with informers of that
 /// term of leadership. Its writes carry `fence`, so that a scheduler that has lost its leadership without knowing cannot
 /// bind anything.
-pub async fn run(
+#[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+pub fn run(
+    backend: Arc<dyn Backend>,
+    informers: Informers,
+    configuration: Configuration,
+    fence: Option<Bytes>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(run_loop(backend, informers, configuration, fence, shutdown))
+}
+
+async fn run_loop(
     backend: Arc<dyn Backend>,
     informers: Informers,
     configuration: Configuration,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, Response};
@@ -109,7 +110,17 @@ impl Front {
         self.listen(listener, tls, Offer::Metrics).await
     }
 
-    async fn listen(
+    #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+    fn listen(
+        &self,
+        listener: TcpListener,
+        tls: Option<Arc<ServerConfig>>,
+        offer: Offer,
+    ) -> BoxFuture<'_, Result<(), ServeError>> {
+        Box::pin(self.accept_all(listener, tls, offer))
+    }
+
+    async fn accept_all(
         &self,
         listener: TcpListener,
         tls: Option<Arc<ServerConfig>>,
