@@ -83,9 +83,9 @@ impl Service {
 
     /// The end of what it has logged.
     pub fn log(self) -> String {
+        // By its name: the unit's log is full of systemd's remarks on containers that keep running.
         let arguments = [
-            "--unit",
-            &self.name(),
+            "--identifier=xebec",
             "--lines=8",
             "--output=cat",
             "--no-pager",

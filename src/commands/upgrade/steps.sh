@@ -71,7 +71,7 @@ revert)
     restart
     ;;
 log)
-    journalctl --unit "$unit" --lines=8 --output=cat --no-pager
+    journalctl --identifier=xebec --lines=8 --output=cat --no-pager
     ;;
 clear)
     rm -rf "$staged"

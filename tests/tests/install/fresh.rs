@@ -12,7 +12,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 /// All that Xebec or its pods could leave behind.
 const TRACES: &str = r"
 ip -brief address | awk '{$2 = 0; print}' | sed 's/ fe80.*//'; ip route; ip netns list
-! command -v nft >/dev/null || nft list ruleset
+nft list ruleset 2>/dev/null | grep -iE 'xebec|kube' || true
 grep -E 'xebec|containerd|cni-' /proc/mounts || true
 ps -e -o comm= | grep -E 'xebec|containerd|pause|httpd|sleep' || true
 find /sys/fs/cgroup -type d -name 'pod*'

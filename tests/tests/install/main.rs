@@ -166,6 +166,7 @@ fn install_again(reader: &mut Reader, master: &Fresh) -> Result<()> {
     reader.follow(master, INSTALL, "Change the configuration")?;
     ensure!(before != changed && changed == master.invocation()?);
     let said = master.fail("xebec install server --cluster-domain other.example")?;
+    contains(&said, "--cluster-domain: the cluster has")?;
     contains(&said, "The previous configuration is back")?;
     master.run("grep 'a remark' /etc/xebec/server.yaml && xebec install server")?;
     contains(&master.fail("xebec halt --purge")?, "stop it first")

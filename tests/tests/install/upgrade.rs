@@ -24,6 +24,8 @@ pub fn there_and_back(
     let key =
         first.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")?;
     for machine in machines {
+        // The first release finds its address by this alone.
+        machine.run("ip route add default dev eth0")?;
         machine.run(&format!(
             "mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"
         ))?;
@@ -74,7 +76,9 @@ pub fn there_and_back(
         containers == first.kubectl(CONTAINERS)?,
         "containers have restarted"
     );
-    Ok(())
+    machines
+        .iter()
+        .try_for_each(|machine| machine.run("ip route delete default").map(drop))
 }
 
 /// A version that is too far, and one that does not start.
