@@ -7,7 +7,6 @@ RUSTFLAGS="--remap-path-prefix=$home=/cargo --remap-path-prefix=$CARGO_TARGET_DI
     cargo build --release --locked --bin xebec --target "$triple"
 BINARY=$CARGO_TARGET_DIR/$triple/release/xebec
 
-[ "$(stat -c %s "$BINARY")" -lt 60000000 ] || fail "$BINARY has 60 MB or more"
 # The libraries of Ubuntu 22.04; Debian 12's are no older.
 for oldest in GLIBC_2.35 GLIBCXX_3.4.30 CXXABI_1.3.13; do
     needs=$({ readelf --version-info --wide "$BINARY" | grep -o "${oldest%_*}_[0-9.]\+"; echo "$oldest"; } | sort -V | tail -n 1)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds all packages of one architecture into $OUT. The same commit and tools give the same bytes.
+# Builds all packages of one architecture into $OUT. Nothing in them depends on this machine's clock, users or paths.
 #
 #   ARCH=aarch64    cross-compiles
 #   BINARY=FILE     packs that binary, and compiles nothing
