@@ -145,9 +145,15 @@ impl Cluster {
         member.upgraded = newer;
         let name = member.name.clone();
         if let Some(agent) = host.checked_sub(self.members.len()) {
-            self.start_agent(agent)?;
             let health = format!("/api/v1/nodes/{name}/proxy/healthz");
-            crate::wait::until(limit, async || self.api(0)?.get(&health, ASK_LIMIT).await).await?;
+            crate::wait::until(limit, async || {
+                // Again, as a service manager would: the first release may end once while containerd starts.
+                if !self.agents[agent].runs()? {
+                    self.start_agent(agent)?;
+                }
+                self.api(0)?.get(&health, ASK_LIMIT).await
+            })
+            .await?;
         } else {
             self.start_member(host)?;
             self.await_answer(host, limit).await?;

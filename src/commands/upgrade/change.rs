@@ -92,9 +92,9 @@ impl Change<'_> {
             Ok((running, cluster.heartbeat(&machine.name).await?))
         };
         self.remote.run(&[step]).await?;
-        let (started, first) = until(args.timeout, is_well).await?;
-        tokio::time::sleep(args.settle).await;
-        let running = until(args.timeout, async || {
+        let (_, first) = until(args.timeout, is_well).await?;
+        // A start counts once its agent reports: the first release may end once while containerd starts.
+        let started = until(args.timeout, async || {
             let (running, heartbeat) = is_well().await?;
             // A Node stays Ready for a while without any agent.
             ensure!(
@@ -103,10 +103,10 @@ impl Change<'_> {
             );
             Ok(running)
         });
-        ensure!(
-            running.await? == started,
-            "its service ended after the start"
-        );
+        let started = started.await?;
+        tokio::time::sleep(args.settle).await;
+        let (running, _) = until(args.timeout, is_well).await?;
+        ensure!(running == started, "its service ended after the start");
         Ok(())
     }
 }

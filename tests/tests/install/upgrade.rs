@@ -86,7 +86,7 @@ fn doubts([first, second, node]: [&Fresh; 3]) -> Result<()> {
     let upgrade_to = |version| {
         first.fail(&format!(
             r#"printf '#!/bin/sh\ncase "$*" in --version|*--help) echo xebec {version};; *) echo it is broken; exit 1;; esac' >next
-            xebec upgrade --timeout 25s --settle 0s next"#
+            xebec upgrade --timeout 40s --settle 0s next"#
         ))
     };
     let invocations = || {
