@@ -107,6 +107,7 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
         )
     })?;
 
+    first.give(&packages.file("*.deb")?)?;
     upgrade::there_and_back(&mut reader, &packages, [first, second, node])?;
 
     node.run("xebec uninstall --purge && dpkg --purge xebec-example xebec-kubectl")?;
@@ -174,11 +175,9 @@ fn install_again(reader: &mut Reader, master: &Fresh) -> Result<()> {
 
 fn data_outlive_the_package(reader: &mut Reader, master: &Fresh) -> Result<()> {
     master.kubectl("create configmap kept")?;
-    master.run(
-        "xebec uninstall; dpkg --remove --force-depends xebec; ! pgrep 'xebec|containerd|httpd'",
-    )?;
+    master.run("xebec uninstall; apt-get remove --yes xebec; ! pgrep 'xebec|containerd|httpd'")?;
     reader.follow(master, INSTALL, "The deb and the rpm")?;
-    master.run("xebec install server")?;
+    master.run("xebec-bundle/install; xebec install server")?;
     master.kubectl("get configmap kept").map(drop)
 }
 

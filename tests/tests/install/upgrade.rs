@@ -16,7 +16,6 @@ pub fn there_and_back(
     machines: [&Fresh; 3],
 ) -> Result<()> {
     let [first, ..] = machines;
-    first.give(&packages.file("*.deb")?)?;
     contains(
         &first.fail("xebec upgrade xebec_*.deb")?,
         "--ssh sets how machines are reached",
