@@ -15,12 +15,13 @@ use crate::{logs, network, proxy, sandbox_config, volumes};
 const DNS_ADDRESS: &str = "cluster-dns";
 /// The first release kept no such file.
 const USUAL_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
-/// containerd's database, in which the ids of its containers and the names of their network namespaces occur.
+/// containerd's database, in which the ids of its pods and containers and the names of their network namespaces occur.
 const DATABASE: &str = "containerd/root/io.containerd.metadata.v1.bolt/meta.db";
 const TASKS: &str = "containerd/state/io.containerd.runtime.v2.task/k8s.io";
 /// Where runc and CNI keep something under each container's id.
 const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", "/var/lib/cni/results"];
 const ID_LENGTH: usize = 64;
+const UID_LENGTH: usize = 36;
 
 /// Notes what [`halt`] cannot find out by itself.
 pub(crate) fn note(config: &AgentConfig) {
@@ -89,11 +90,14 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
     };
     let (is_known, pods) = (known(&agent), pods(&agent).collect::<Vec<_>>());
     let is_container = |word: &str| word.len() == ID_LENGTH && is_known(word);
+    // A pod that has ended has no folder any more.
+    let is_pod =
+        |uid: &str| pods.iter().any(|pod| pod == uid) || uid.len() == UID_LENGTH && is_known(uid);
     let folders = BY_CONTAINER
         .into_iter()
         .chain([logs::LINKS, sandbox_config::LOG_ROOT]);
     for (name, path) in folders.flat_map(entries) {
-        let of_pod = pods.iter().any(|uid| name.ends_with(&format!("_{uid}")));
+        let of_pod = name.rsplit_once('_').is_some_and(|(_, uid)| is_pod(uid));
         if of_pod || name.split(['-', '.']).any(is_container) {
             volumes::remove_tree(&path)?;
         }
