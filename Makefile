@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build test lint setup images package
+.PHONY: up down ha ha-down clean-data build test test-cargo-install lint setup images package
 
 # Where a cluster lives; override with `make up DATA_DIR=…`.
 DATA_DIR ?= /var/lib/xebec
@@ -39,6 +39,11 @@ images:
 
 test: setup images
 	@scripts/test.sh
+
+test-cargo-install: setup images
+	@scripts/build-by-cargo-install.sh
+	@cargo build --profile quick --workspace --bin xebec
+	@cargo test --profile quick --workspace --test install -- --ignored
 
 lint: setup
 	@scripts/lint.sh

@@ -7,7 +7,6 @@ echo "==> Building the binary and all tests"
 # In one go, so that both are built from the same dependencies.
 cargo build --profile quick --workspace --lib --bins --tests
 scripts/build-planted-bugs.sh
-scripts/build-by-cargo-install.sh
 if cargo nextest --version >/dev/null 2>&1; then
     # The same targets as above: nothing is compiled again.
     exec cargo nextest run --cargo-profile quick --workspace --lib --bins --tests --no-fail-fast "$@"

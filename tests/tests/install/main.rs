@@ -183,6 +183,7 @@ fn data_outlive_the_package(reader: &mut Reader, master: &Fresh) -> Result<()> {
 
 /// `scripts/build-by-cargo-install.sh` builds that binary.
 #[test]
+#[ignore = "needs a build of its own: make test-cargo-install"]
 fn what_cargo_installs_runs_pods() -> Result<()> {
     let program = binary()?.with_file_name("installed/bin/xebec");
     let network = Network::new()?;
