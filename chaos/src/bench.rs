@@ -10,6 +10,7 @@ mod measure;
 mod policy;
 mod protobuf;
 mod schedule;
+mod side_by_side;
 pub mod store;
 mod watch;
 mod webhook;

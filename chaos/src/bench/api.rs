@@ -16,13 +16,23 @@ use super::connection::Connection;
 use super::cpu::resident;
 use super::kubeconfig::Kubeconfig;
 use super::measure::{Row, print, run_all, timed};
-use super::{custom, definitions, policy, protobuf, schedule, watch, webhook};
+use super::store::Start;
+use super::{custom, definitions, policy, protobuf, schedule, side_by_side, watch, webhook};
 
 #[derive(Args, Clone)]
 pub struct ApiArgs {
     /// Kubeconfig of the server under test.
-    #[arg(long, value_name = "FILE")]
-    pub kubeconfig: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "start")]
+    pub kubeconfig: Option<PathBuf>,
+    /// A binary of Xebec that is started anew for each round. May be repeated: the others are compared with the first.
+    #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
+    pub start: Vec<Start>,
+    /// Rounds of each started server.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    pub rounds: u16,
+    /// Where the started servers keep their data and logs: a real disk, with fsync as it is.
+    #[arg(long, value_name = "DIR", default_value = "bench-api")]
+    pub data_dir: PathBuf,
     /// Process ids of the server (API server, store, scheduler and controllers), for its CPU time. May be repeated.
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pub pid: Vec<u32>,
@@ -97,7 +107,14 @@ pub const CONFIG_MAPS: Kind = Kind {
 };
 
 pub async fn run(args: ApiArgs) -> Result<()> {
-    let config = Kubeconfig::read(&args.kubeconfig)?;
+    match &args.kubeconfig {
+        Some(file) => measure(Kubeconfig::read(file)?, args).await.map(drop),
+        None => side_by_side::run(args).await,
+    }
+}
+
+/// Runs and prints the parts that are asked for; answers the rows of the main table.
+pub async fn measure(config: Kubeconfig, args: ApiArgs) -> Result<Vec<Row>> {
     let mut connections = Vec::new();
     for _ in 0..args.connections.max(1) {
         connections.push(Connection::open(&config).await?);
@@ -148,7 +165,7 @@ pub async fn run(args: ApiArgs) -> Result<()> {
     if setting.wants("definitions") {
         definitions::run(&setting).await?;
     }
-    Ok(())
+    Ok(rows)
 }
 
 fn report(args: &ApiArgs, idle: u64, rows: &[Row]) -> Result<()> {

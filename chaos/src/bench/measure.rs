@@ -35,6 +35,11 @@ impl Row {
         Some(self.cpu?.as_secs_f64() * 1000.0 / self.operations.max(1) as f64)
     }
 
+    /// The time within which this share of the operations was answered.
+    pub fn latency_ms(&self, quantile: f64) -> Option<f64> {
+        Some(self.latency.as_ref()?.value_at_quantile(quantile) as f64 / 1000.0)
+    }
+
     /// Takes in another run of the same measurement.
     pub fn include(&mut self, other: Row) -> Result<()> {
         self.operations += other.operations;
@@ -119,9 +124,10 @@ pub fn print(setting: &str, reference: &str, rows: &[Row]) {
         "ops per CPU",
     ]);
     for row in rows {
-        let percentile = |q: f64| match &row.latency {
-            Some(latency) => format!("{:.2}", latency.value_at_quantile(q) as f64 / 1000.0),
-            None => String::new(),
+        let percentile = |q: f64| {
+            row.latency_ms(q)
+                .map(|ms| format!("{ms:.2}"))
+                .unwrap_or_default()
         };
         let ratio = |ours: Option<f64>| ours.map(|r| format!("{r:.2}x")).unwrap_or_default();
         let cells = [

@@ -8,7 +8,7 @@ mod churn;
 mod client;
 mod hpack;
 mod load;
-mod report;
+pub(super) mod report;
 mod server;
 mod watch;
 mod wire;
@@ -26,7 +26,7 @@ pub use client::{Client, Stream, says_it_leads};
 use load::Pace;
 use report::{Figures, Footprint};
 use server::{Peer, Role};
-pub use server::{Server, Start};
+pub use server::{Server, Start, free_ports};
 
 /// How much of the first server's highest rate the open loop asks for.
 const OPEN_LOOP_SHARE: f64 = 0.8;

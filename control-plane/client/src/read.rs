@@ -15,7 +15,8 @@ pub(crate) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(json).or_else(|error| {
         let mut value: Value = serde_json::from_slice(json)?;
         add_times(&mut value);
-        serde_json::from_value(value).map_err(|_| error)
+        // By way of text: a second reader for every type would add megabytes to the binary.
+        serde_json::from_slice(value.to_string().as_bytes()).map_err(|_| error)
     })
 }
 

@@ -41,7 +41,7 @@ pub use kind::{
     FieldRef, FieldSelectorErrors, Kind, KindConflict, KindTable, STORAGE_ROOT, SelectableField,
     Subresource, Text, Verb, Verbs, group_version, version_priority,
 };
-pub use lookup::{member, same};
+pub use lookup::{member, member_mut, same};
 pub use meta::{
     NameOf, ObjectExt, ObjectMutExt, OwnerReference, PartialMeta, PartialObject, Str,
     TOTAL_ANNOTATION_SIZE_LIMIT, controller_of, parse_resource_version, validate_known_finalizers,
@@ -72,8 +72,8 @@ pub use schema::{
     DecodeError, Definition, DefinitionForm, DefinitionKind, EmptyField, Field, Form, List, ListId,
     ListType, Map, MapId, MapType, ParsedJson, Reference, References, Referent, Schema,
     StrictError, SyntaxError, TimeError, Type, TypeId, apply_defaults, decode, decode_telling,
-    forget_empty_lists, in_document_order, parse_json, parse_time, strict_decoding_message,
-    value_name,
+    forget_empty_lists, in_document_order, parse_json, parse_stored, parse_time,
+    strict_decoding_message, value_name,
 };
 pub use selector::{
     FieldMatcher, FieldSelector, FieldTerm, LabelLookup, LabelSelector, Operator, Requirement,

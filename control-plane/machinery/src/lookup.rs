@@ -16,6 +16,25 @@ pub fn member<'v>(map: &'v Map<String, Value>, name: &str) -> Option<&'v Value> 
     }
 }
 
+/// The same, to change it.
+pub fn member_mut<'v>(map: &'v mut Map<String, Value>, name: &str) -> Option<&'v mut Value> {
+    match map.len() {
+        ..=FEW => map
+            .iter_mut()
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value),
+        _ => map.get_mut(name),
+    }
+}
+
+/// The member of that name, added as null where it is missing.
+pub(crate) fn slot<'v>(map: &'v mut Map<String, Value>, name: &str) -> &'v mut Value {
+    match member(map, name) {
+        Some(_) => member_mut(map, name).expect("found above"),
+        None => map.entry(name).or_insert(Value::Null),
+    }
+}
+
 /// Whether two values are equal; as `==`, but quick where the members of both are in the same order.
 pub fn same(one: &Value, other: &Value) -> bool {
     match (one, other) {

@@ -22,7 +22,7 @@ pub use decode::{
 };
 pub use default::apply_defaults;
 pub use empty::EmptyField;
-pub use json::{ParsedJson, SyntaxError, in_document_order, parse_json};
+pub use json::{ParsedJson, SyntaxError, in_document_order, parse_json, parse_stored};
 pub use references::{Reference, References, Referent};
 pub use time::{TimeError, parse_time};
 pub use zero::forget_empty_lists;

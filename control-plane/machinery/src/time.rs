@@ -2,25 +2,19 @@
 //!
 //! `metav1.Time` has whole seconds, `metav1.MicroTime` six decimals, both in UTC. The clock is always handed in.
 
-use jiff::tz::Offset;
+use jiff::fmt::temporal::DateTimePrinter;
 pub use jiff::{SignedDuration, Timestamp};
 
 const SECOND: u128 = 1_000_000_000;
 
 /// `metav1.Time`: `2026-11-22T18:27:26Z`.
 pub fn format_time(time: Timestamp) -> String {
-    Offset::UTC
-        .to_datetime(time)
-        .strftime("%Y-%m-%dT%H:%M:%SZ")
-        .to_string()
+    const { DateTimePrinter::new().precision(Some(0)) }.timestamp_to_string(&time)
 }
 
 /// `metav1.MicroTime`: `2026-11-22T18:27:26.000123Z`.
 pub fn format_micro_time(time: Timestamp) -> String {
-    // The fraction of the civil time counts forward, also before 1970.
-    let civil = Offset::UTC.to_datetime(time);
-    let seconds = civil.strftime("%Y-%m-%dT%H:%M:%S");
-    format!("{seconds}.{:06}Z", civil.subsec_nanosecond() / 1000)
+    const { DateTimePrinter::new().precision(Some(6)) }.timestamp_to_string(&time)
 }
 
 /// `metav1.Duration`, as Go writes it: `1m15.5s`, `250ms`, `0s`. It is read by `str::parse`.

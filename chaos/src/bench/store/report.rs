@@ -45,7 +45,7 @@ impl Figures {
     }
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     match values.len() {
@@ -55,14 +55,14 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     }
 }
 
-fn table<const N: usize>(header: [&str; N]) -> Table {
+pub fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
     table.set_header(header);
     table
 }
 
-fn row(name: &str, cells: impl IntoIterator<Item = String>) -> Vec<Cell> {
+pub fn row(name: &str, cells: impl IntoIterator<Item = String>) -> Vec<Cell> {
     let cells = cells
         .into_iter()
         .map(|text| Cell::new(text).set_alignment(CellAlignment::Right));

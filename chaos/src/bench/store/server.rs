@@ -71,7 +71,7 @@ impl Peer {
 #[derive(Clone, Debug)]
 pub struct Start {
     pub name: String,
-    program: PathBuf,
+    pub program: PathBuf,
 }
 
 impl std::str::FromStr for Start {
@@ -160,7 +160,7 @@ impl Start {
 }
 
 /// Ports of loopback that nobody listens on, each another.
-fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
+pub fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
     let held: Vec<TcpListener> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect::<Result<_, _>>()?;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-use api_machinery::{ObjectMutExt, ProtobufObject};
+use api_machinery::{ObjectMutExt, ProtobufObject, parse_stored};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::Value;
 
@@ -159,7 +159,7 @@ impl CachedObject {
 
     /// The parsed object, not kept.
     pub fn parse(&self) -> Value {
-        serde_json::from_slice(&self.json).unwrap_or_default()
+        parse_stored(&self.json).unwrap_or_default()
     }
 }
 
@@ -190,7 +190,7 @@ fn splice(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))> {
 
 /// Others may have written a resourceVersion into the store; it means nothing there.
 fn without_version(stored: &[u8]) -> Option<Vec<u8>> {
-    let mut value: Value = serde_json::from_slice(stored).ok()?;
+    let mut value = parse_stored(stored)?;
     value
         .get_mut("metadata")?
         .as_object_mut()?

@@ -75,11 +75,13 @@ impl Below {
         for (all, entry) in [
             (&mut self.removed, found.removed),
             (&mut self.modified, found.modified),
-            (&mut self.added, found.added),
         ] {
-            if entry.member || !entry.below.is_empty() {
+            if entry.is_there() {
                 all.push((element.clone(), entry));
             }
+        }
+        if found.added.is_there() {
+            self.added.push((element, found.added));
         }
     }
 

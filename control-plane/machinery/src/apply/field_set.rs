@@ -19,7 +19,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn is_there(&self) -> bool {
+    pub(super) fn is_there(&self) -> bool {
         self.member || !self.below.is_empty()
     }
 }
@@ -216,18 +216,20 @@ impl FieldSet {
 
     /// The set as `fieldsV1`.
     pub fn to_json(&self) -> Value {
-        let mut map = Map::new();
-        for (element, entry) in &self.0 {
-            let mut below = Map::new();
-            if let Value::Object(inner) = entry.below.to_json() {
-                if entry.member && !inner.is_empty() {
-                    below.insert(".".to_owned(), Value::Object(Map::new()));
-                }
-                below.extend(inner);
-            }
-            if entry.member || !below.is_empty() {
-                map.insert(element.encode(), Value::Object(below));
-            }
+        self.json_below(false)
+    }
+
+    /// A member that has others below it is marked by a dot among them.
+    fn json_below(&self, is_member: bool) -> Value {
+        if self.is_empty() {
+            return Value::Object(Map::new());
+        }
+        let mut map = Map::with_capacity(self.0.len() + usize::from(is_member));
+        if is_member {
+            map.insert(".".to_owned(), Value::Object(Map::new()));
+        }
+        for (element, entry) in self.0.iter().filter(|(_, entry)| entry.is_there()) {
+            map.insert(element.encode(), entry.below.json_below(entry.member));
         }
         Value::Object(map)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::field_set::FieldSet;
+use crate::meta::ObjectExt;
 use crate::status::{MAX_PATH_BYTES, shown};
 
 const APPLY: &str = "Apply";
@@ -156,7 +157,7 @@ pub(super) fn sort(entries: &mut [Value]) {
 }
 
 fn text<'a>(entry: &'a Value, name: &str) -> &'a str {
-    entry.get(name).and_then(Value::as_str).unwrap_or_default()
+    entry.text(&[name])
 }
 
 /// Whether a client asks to forget all ownership: an empty list, or one empty entry.

@@ -12,6 +12,7 @@ use super::managed::{self, Manager, Managers, Owned};
 use super::renewal::{Change, Touch};
 use super::{ApplyError, ObjectType, Writer, put_list, take_managed_fields, updater};
 use crate::lookup::same;
+use crate::meta::ObjectExt;
 
 /// Entries of updates that an object keeps; older ones are merged into one.
 pub(super) const MAX_UPDATE_MANAGERS: usize = 10;

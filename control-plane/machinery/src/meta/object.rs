@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{PartialMeta, Str};
-use crate::lookup::member;
+use crate::lookup::{member, member_mut, slot};
 
 /// Metadata of an object, empty where it is not set.
 pub trait ObjectExt {
@@ -122,8 +122,7 @@ pub trait ObjectMutExt {
     /// Sets the last field of a chain.
     fn set(&mut self, path: &[&str], value: impl Into<Value>) {
         if let Some((last, parents)) = path.split_last() {
-            self.map_mut(parents)
-                .insert((*last).to_owned(), value.into());
+            *slot(self.map_mut(parents), last) = value.into();
         }
     }
 
@@ -142,10 +141,7 @@ impl ObjectMutExt for Value {
         let map = self.as_object_mut().expect("made an object above");
         match path.split_first() {
             None => map,
-            Some((first, rest)) => map
-                .entry(*first)
-                .or_insert_with(|| Value::Object(Map::new()))
-                .map_mut(rest),
+            Some((first, rest)) => slot(map, first).map_mut(rest),
         }
     }
 
@@ -153,11 +149,8 @@ impl ObjectMutExt for Value {
         let Some((last, parents)) = path.split_last() else {
             return;
         };
-        let parent = parents
-            .iter()
-            .try_fold(self, |value, step| value.get_mut(step));
-        if let Some(map) = parent.and_then(Value::as_object_mut) {
-            let slot = map.entry(*last).or_insert(Value::Null);
+        if let Some(map) = existing(self, parents) {
+            let slot = slot(map, last);
             if slot.is_null() {
                 *slot = value.into();
             }
@@ -166,11 +159,17 @@ impl ObjectMutExt for Value {
 
     fn remove_field(&mut self, path: &[&str]) -> Option<Value> {
         let (last, parents) = path.split_last()?;
-        let parent = parents
-            .iter()
-            .try_fold(self, |value, step| value.get_mut(step))?;
-        parent.as_object_mut()?.shift_remove(*last)
+        let map = existing(self, parents)?;
+        member(map, last)?;
+        map.shift_remove(*last)
     }
+}
+
+/// The map at a chain of fields, if there is one.
+fn existing<'v>(value: &'v mut Value, path: &[&str]) -> Option<&'v mut Map<String, Value>> {
+    path.iter().try_fold(value.as_object_mut()?, |map, step| {
+        member_mut(map, step)?.as_object_mut()
+    })
 }
 
 /// The owner that controls an object, if one does.

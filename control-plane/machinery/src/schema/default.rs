@@ -5,6 +5,7 @@
 use serde_json::Value;
 
 use super::{Schema, Type, TypeId};
+use crate::lookup::slot;
 
 /// Sets every absent field that has a declared default, wherever its parent object is present. Go zero values that
 /// OpenAPI publishes as defaults are no declared defaults and are not set here.
@@ -14,13 +15,18 @@ pub fn apply_defaults(schema: &Schema, id: TypeId, value: &mut Value) {
         return;
     }
     let Value::Object(map) = value else { return };
+    for (name, value) in map.iter_mut() {
+        if matches!(value, Value::Object(_) | Value::Array(_))
+            && let Some(field) = definition.field(name)
+        {
+            default_value(schema, field.ty, value);
+        }
+    }
     for field in &definition.fields {
-        match (map.get_mut(field.name), &field.default) {
-            (None | Some(Value::Null), Some(default)) => {
-                map.insert(field.name.to_owned(), Value::clone(default));
-            }
-            (Some(value), _) => default_value(schema, field.ty, value),
-            (None, None) => {}
+        if let Some(default) = &field.default
+            && let value @ Value::Null = slot(map, field.name)
+        {
+            *value = Value::clone(default);
         }
     }
 }

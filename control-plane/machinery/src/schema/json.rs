@@ -6,6 +6,7 @@
 mod order;
 mod syntax;
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -35,14 +36,17 @@ pub struct SyntaxError(pub String);
 
 /// Parses a JSON document. Bytes that are no UTF-8 become replacement characters, as in Go.
 pub fn parse_json(bytes: &[u8]) -> Result<ParsedJson, SyntaxError> {
-    match parse_strictly(bytes) {
-        Ok(parsed) => Ok(parsed),
-        Err(_) if std::str::from_utf8(bytes).is_err() => {
-            let text = String::from_utf8_lossy(bytes);
-            parse_strictly(text.as_bytes()).map_err(|error| explain(text.as_bytes(), &error))
-        }
-        Err(error) => Err(explain(bytes, &error)),
-    }
+    let text =
+        std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
+    parse(&text, MAX_VALUES).map_err(|error| explain(text.as_bytes(), &error))
+}
+
+/// Parses what the server has written itself, which may hold more values than a request.
+///
+/// `serde_json::from_slice` will not do: it takes a map with the key `$serde_json::private::RawValue` for JSON in a string.
+pub fn parse_stored(bytes: &[u8]) -> Option<Value> {
+    let parsed = parse(std::str::from_utf8(bytes).ok()?, usize::MAX).ok()?;
+    Some(parsed.value)
 }
 
 fn explain(bytes: &[u8], error: &serde_json::Error) -> SyntaxError {
@@ -57,28 +61,70 @@ fn explain(bytes: &[u8], error: &serde_json::Error) -> SyntaxError {
     }))
 }
 
-fn parse_strictly(bytes: &[u8]) -> Result<ParsedJson, serde_json::Error> {
-    let (mut duplicates, mut left) = (Vec::new(), MAX_VALUES);
-    let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let value = Builder(&mut duplicates, &mut left).deserialize(&mut deserializer)?;
+fn parse(text: &str, most_values: usize) -> Result<ParsedJson, serde_json::Error> {
+    let mut builder = Builder {
+        duplicates: Vec::new(),
+        left: most_values,
+        members: Vec::with_capacity(2 * GATHERED),
+    };
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    let value = builder.deserialize(&mut deserializer)?;
     deserializer.end()?;
-    Ok(ParsedJson { value, duplicates })
+    Ok(ParsedJson {
+        value,
+        duplicates: builder.duplicates,
+    })
 }
 
-/// Builds a value, collects duplicates and counts down how many values may follow. Paths are put together only on the way
-/// out of a subtree that has some.
-struct Builder<'a>(&'a mut Vec<String>, &'a mut usize);
+/// A map is made once so many of its members are read, or all: most never have to grow.
+const GATHERED: usize = 16;
 
-impl Builder<'_> {
+/// Builds a value.
+struct Builder {
+    /// Paths are put together only on the way out of a subtree that has some.
+    duplicates: Vec<String>,
+    /// Values that may still follow.
+    left: usize,
+    /// Members of the maps that are not made yet, those of the innermost last.
+    members: Vec<(String, Value)>,
+}
+
+impl Builder {
+    fn member<'de, A: MapAccess<'de>>(
+        &mut self,
+        access: &mut A,
+    ) -> Result<Option<(String, Value)>, A::Error> {
+        let Some(key) = access.next_key::<String>()? else {
+            return Ok(None);
+        };
+        let before = self.duplicates.len();
+        let value = access.next_value_seed(&mut *self)?;
+        self.count()?;
+        for path in &mut self.duplicates[before..] {
+            prefix(path, &key);
+        }
+        Ok(Some((key, value)))
+    }
+
+    /// Notes a key that its map has already. The duplicates of that map begin at `first`.
+    fn repeated(&mut self, key: &str, first: usize) {
+        if self.duplicates.len() < MAX_STRICT_ERRORS {
+            let path = shown(key, MAX_PATH_BYTES);
+            if !self.duplicates[first..].contains(&path) {
+                self.duplicates.push(path);
+            }
+        }
+    }
+
     fn count<E: Error>(&mut self) -> Result<(), E> {
-        *self.1 = self.1.checked_sub(1).ok_or_else(|| {
+        self.left = self.left.checked_sub(1).ok_or_else(|| {
             E::custom(format_args!("exceeded max number of values, {MAX_VALUES}"))
         })?;
         Ok(())
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Builder<'_> {
+impl<'de> DeserializeSeed<'de> for &mut Builder {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -86,7 +132,7 @@ impl<'de> DeserializeSeed<'de> for Builder<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Builder<'_> {
+impl<'de> Visitor<'de> for &mut Builder {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -123,14 +169,14 @@ impl<'de> Visitor<'de> for Builder<'_> {
         Ok(Value::Null)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut access: A) -> Result<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
         loop {
-            let before = self.0.len();
-            let Some(item) = access.next_element_seed(Builder(self.0, self.1))? else {
+            let before = self.duplicates.len();
+            let Some(item) = access.next_element_seed(&mut *self)? else {
                 return Ok(Value::Array(items));
             };
-            for path in &mut self.0[before..] {
+            for path in &mut self.duplicates[before..] {
                 prefix(path, &format!("[{}]", items.len()));
             }
             self.count()?;
@@ -138,27 +184,25 @@ impl<'de> Visitor<'de> for Builder<'_> {
         }
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut access: A) -> Result<Value, A::Error> {
-        let mut map = Map::new();
-        let first = self.0.len();
-        while let Some(key) = access.next_key::<String>()? {
-            let before = self.0.len();
-            let value = access.next_value_seed(Builder(self.0, self.1))?;
-            self.count()?;
-            for path in &mut self.0[before..] {
-                prefix(path, &key);
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let (first, start) = (self.duplicates.len(), self.members.len());
+        while self.members.len() < start + GATHERED {
+            let Some((key, value)) = self.member(&mut access)? else {
+                return Ok(Value::Object(self.members.drain(start..).collect()));
+            };
+            if self.members[start..].iter().any(|(known, _)| *known == key) {
+                self.repeated(&key, first);
             }
+            self.members.push((key, value));
+        }
+        let mut map: Map<String, Value> = self.members.drain(start..).collect();
+        while let Some((key, value)) = self.member(&mut access)? {
             match map.entry(key) {
                 Entry::Vacant(place) => {
                     place.insert(value);
                 }
                 Entry::Occupied(mut known) => {
-                    if self.0.len() < MAX_STRICT_ERRORS {
-                        let path = shown(known.key(), MAX_PATH_BYTES);
-                        if !self.0[first..].contains(&path) {
-                            self.0.push(path);
-                        }
-                    }
+                    self.repeated(known.key(), first);
                     known.insert(value);
                 }
             }

@@ -5,6 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::{Definition, DefinitionForm, Field, Schema, Type, TypeId};
+use crate::lookup::member;
 
 /// The zero value of a type; `Null` for those that Go holds as nil.
 pub(super) fn zero(schema: &Schema, ty: Type) -> Value {
@@ -95,7 +96,7 @@ fn forget(schema: &Schema, ty: Type, value: &mut Value) {
 pub(super) fn fill(schema: &Schema, definition: &Definition, map: &mut Map<String, Value>) {
     for index in &definition.always_encoded {
         let field = &definition.fields[usize::from(*index)];
-        if !map.contains_key(field.name) {
+        if member(map, field.name).is_none() {
             map.insert(field.name.to_owned(), unset(schema, field));
         }
     }
