@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use futures::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -53,6 +54,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes that wait for one HTTP/2 stream's reader at most.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// Bytes of small answers that leave an HTTP/2 connection in one write.
+const HELD_BYTES: usize = 48 << 10;
 /// Bytes that wait for the reader of an HTTP/1 connection at most, and a request's headers there.
 const CONNECTION_BUFFER_BYTES: usize = 256 << 10;
 
@@ -128,7 +131,17 @@ async fn connection(
             let chain = tls.get_ref().1.peer_certificates();
             let peer =
                 chain.map(|c| PeerCertificates(c.iter().map(|c| c.clone().into_owned()).collect()));
-            http(tls, caller(peer), core, stop).await;
+            if tls.get_ref().1.alpn_protocol() != Some(b"h2") {
+                // It has one answer at a time, and an upgrade hands it to another task.
+                return http(tls, caller(peer), core, stop).await;
+            }
+            let (corked, cork) = cork::cork(tls, HELD_BYTES);
+            if let Err(error) = cork
+                .around(Box::pin(http(corked, caller(peer), core, stop)))
+                .await
+            {
+                tracing::debug!(%error, "connection ended");
+            }
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake error"),
         Err(_) => tracing::debug!("TLS handshake timeout"),
@@ -152,8 +165,8 @@ where
         tokio::select! { () = stop.cancelled() => {}, () = renewal::wait(renewed) => {} }
     };
     let service = service_fn(move |request| {
-        let (core, caller) = (core.clone(), caller.clone());
-        async move { Ok::<_, Infallible>(answer(core, caller, request).await) }
+        // Boxed: it has kilobytes, and is moved several times on the way into its task.
+        Box::pin(answer(core.clone(), caller.clone(), request)).map(Ok::<_, Infallible>)
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use cork::cork;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use h2::RecvStream;
@@ -19,7 +20,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::cork::cork;
 use crate::keepalive::Keepalive;
 use crate::limits;
 use crate::serve::{DRAIN_LIMIT, HANDSHAKE_LIMIT, Service};
@@ -31,6 +31,8 @@ const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 /// Bytes of one stream's answers that may wait for the client to read.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
+/// Bytes of all answers that leave in one write.
+const HELD_BYTES: usize = 256 * 1024;
 /// Rounds after which a busy connection lets others run.
 const ROUNDS_PER_TURN: u32 = 16;
 
@@ -42,7 +44,7 @@ pub(crate) async fn serve<IO>(io: IO, service: Arc<Service>) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let (corked, cork) = cork(io);
+    let (corked, cork) = cork(io, HELD_BYTES);
     let handshake = builder(&service).handshake::<_, Bytes>(corked);
     let handshake = timeout(HANDSHAKE_LIMIT, handshake).await?;
     let mut connection = handshake.map_err(io::Error::other)?;

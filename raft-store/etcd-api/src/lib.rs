@@ -10,7 +10,6 @@ mod authority;
 mod cluster;
 mod connection;
 mod convert;
-mod cork;
 mod dispatch;
 mod election;
 mod error;

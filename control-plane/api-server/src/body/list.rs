@@ -9,7 +9,9 @@ use super::{Items, UNREAD_TIMEOUT, unread};
 use crate::cache::CachedObject;
 
 /// Bytes that one piece of a list has at least, unless it is the last.
-const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 56 << 10;
+/// With its last object a piece mostly stays within what TLS sends in one write.
+const CHUNK_CAPACITY: usize = 64 << 10;
 /// A list of more bytes is given up when nobody reads it: it holds objects that may have been replaced since.
 const HOLDS_MUCH_BYTES: u64 = 1 << 20;
 
@@ -95,7 +97,7 @@ impl ListBody {
             return Some(self.large.split_to(piece));
         }
         let most = usize::try_from(self.remaining).unwrap_or(usize::MAX);
-        let mut chunk = BytesMut::with_capacity(most.min(CHUNK_BYTES + CHUNK_BYTES / 4));
+        let mut chunk = BytesMut::with_capacity(most.min(CHUNK_CAPACITY));
         self.fill(&mut left.objects, &mut chunk, CHUNK_BYTES);
         Some(chunk.freeze())
     }

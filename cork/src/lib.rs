@@ -3,16 +3,15 @@
 //! HTTP/2 flushes whenever it has nothing more to say; only the connection's loop knows that more is to come at once.
 //! Must not know HTTP.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes held back at most; beyond it writing waits for the peer.
-const HELD_BYTES: usize = 256 * 1024;
 /// What comes in one piece of this size is not copied if nothing is held before it.
 const DIRECT_BYTES: usize = 16 * 1024;
 /// Room kept for the next round, bytes.
@@ -23,19 +22,22 @@ struct Held<IO> {
     out: Vec<u8>,
     /// Bytes of `out` that were written.
     written: usize,
+    limit: usize,
 }
 
 /// The connection as HTTP/2 sees it: its flushes do nothing.
-pub(crate) struct Corked<IO>(Arc<Mutex<Held<IO>>>);
+pub struct Corked<IO>(Arc<Mutex<Held<IO>>>);
 
 /// The owner's end: flushes.
-pub(crate) struct Cork<IO>(Arc<Mutex<Held<IO>>>);
+pub struct Cork<IO>(Arc<Mutex<Held<IO>>>);
 
-pub(crate) fn cork<IO>(io: IO) -> (Corked<IO>, Cork<IO>) {
+/// Once `limit` bytes are held back, writing waits for the peer.
+pub fn cork<IO>(io: IO, limit: usize) -> (Corked<IO>, Cork<IO>) {
     let held = Arc::new(Mutex::new(Held {
         io,
         out: Vec::new(),
         written: 0,
+        limit,
     }));
     (Corked(held.clone()), Cork(held))
 }
@@ -57,8 +59,34 @@ impl<IO: AsyncWrite + Unpin> Held<IO> {
 }
 
 impl<IO: AsyncWrite + Unpin> Cork<IO> {
+    /// Runs `work`, which owns the other end. What it writes leaves once the tasks that are ready have had their turn: they may
+    /// have more to say.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub async fn around<T>(self, work: impl Future<Output = T>) -> io::Result<T> {
+        let mut work = pin!(work);
+        let mut has_yielded = false;
+        let step = |cx: &mut Context<'_>| {
+            if let Poll::Ready(done) = work.as_mut().poll(cx) {
+                return Poll::Ready(io::Result::Ok(done));
+            }
+            if !has_yielded && !self.0.lock().out.is_empty() {
+                has_yielded = true;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            ready!(self.poll_flush(cx))?;
+            has_yielded = false;
+            Poll::Pending
+        };
+        let done = poll_fn(step).await?;
+        poll_fn(|cx| self.poll_flush(cx)).await?;
+        Ok(done)
+    }
+
     /// Sends what was held back.
-    pub(crate) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut held = self.0.lock();
         ready!(held.poll_write_out(cx))?;
         Pin::new(&mut held.io).poll_flush(cx)
@@ -91,11 +119,11 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
     ) -> Poll<io::Result<usize>> {
         let mut held = self.0.lock();
         let len = pieces.iter().map(|piece| piece.len()).sum();
+        if held.out.len() + len > held.limit {
+            ready!(held.poll_write_out(cx))?;
+        }
         if held.out.is_empty() && len >= DIRECT_BYTES {
             return Pin::new(&mut held.io).poll_write_vectored(cx, pieces);
-        }
-        if held.out.len() >= HELD_BYTES {
-            ready!(held.poll_write_out(cx))?;
         }
         for piece in pieces {
             held.out.extend_from_slice(piece);
@@ -120,16 +148,34 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
+    const HELD_BYTES: usize = 32 << 10;
+
+    #[tokio::test]
+    async fn work_that_waits_or_ends_has_its_writes_sent() {
+        let (io, mut peer) = tokio::io::duplex(2);
+        let (mut corked, cork) = cork(io, HELD_BYTES);
+        let work = async move {
+            corked.write_all(b"question").await.unwrap();
+            let answer = corked.read_u8().await.unwrap();
+            corked.write_all(b"last words").await.unwrap();
+            answer
+        };
+        let work = tokio::spawn(cork.around(work));
+        peer.read_exact(&mut [0; 8]).await.unwrap();
+        peer.write_u8(7).await.unwrap();
+        let mut rest = String::new();
+        peer.read_to_string(&mut rest).await.unwrap();
+        assert_eq!((work.await.unwrap().unwrap(), &*rest), (7, "last words"));
+    }
+
     #[tokio::test]
     async fn nothing_leaves_before_the_owner_flushes() {
         let (io, mut peer) = tokio::io::duplex(1 << 20);
-        let (mut corked, cork) = cork(io);
+        let (mut corked, cork) = cork(io, HELD_BYTES);
         for word in ["one ", "two ", "three"] {
             corked.write_all(word.as_bytes()).await.unwrap();
             corked.flush().await.unwrap();
@@ -145,7 +191,7 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_does_not_read_holds_up_the_writer() {
         let (io, mut peer) = tokio::io::duplex(16);
-        let (mut corked, _cork) = cork(io);
+        let (mut corked, _cork) = cork(io, HELD_BYTES);
         let sent: Vec<u8> = (0..3 * HELD_BYTES).map(|n| n as u8).collect();
         let all = sent.clone();
         let writer = tokio::spawn(async move {
