@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api_client::{Backend, Client, Patch, RawEvent};
+use api_machinery::scan;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
@@ -20,16 +21,9 @@ pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String) 
         let RawEvent::Applied { json } = event else {
             continue;
         };
-        let Ok(node) = serde_json::from_slice::<Node>(&json) else {
-            continue;
-        };
-        let has_role = node
-            .metadata
-            .labels
-            .iter()
-            .flatten()
-            .any(|(label, _)| label == ROLE);
-        if node.metadata.name.as_deref() != Some(&name) || has_role {
+        if scan::metadata_text(&json, "name").as_deref() != Some(&name)
+            || scan::find(&json, &["metadata", "labels", ROLE]).is_some()
+        {
             continue;
         }
         let patch = Patch::Merge(json!({"metadata": {"labels": {ROLE: "true"}}}));

@@ -28,6 +28,8 @@ pub async fn run(setting: &Setting) -> Result<Row> {
         |c, n| async move { make_node(&c, n).await },
     )
     .await?;
+    // Controllers write to new nodes.
+    super::cpu::at_rest(&setting.args.pid).await?;
     let list: Value = serde_json::from_slice(
         &setting.connections[0]
             .get(&format!("{PODS}?limit=1"))

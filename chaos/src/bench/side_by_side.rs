@@ -41,6 +41,8 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
     let mut server = Command::new(&start.program)
         .args(["server", "--disable-agent", "--store-client-port=0"])
         .args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"])
+        // A range for each of many thousand nodes.
+        .arg("--cluster-cidr=10.128.0.0/9")
         .arg(format!("--https-port={}", ports[0]))
         .arg(format!("--store-peer-port={}", ports[1]))
         .arg("--data-dir")

@@ -90,14 +90,14 @@ impl Auditor {
     /// Begins the record of a request, if the policy wants one. `user` is who was authenticated; none if nobody was.
     pub fn begin(
         &self,
-        user: Option<&UserInfo>,
+        user: Option<&Arc<UserInfo>>,
         info: &RequestInfo,
         received: &Received<'_>,
     ) -> Option<Box<Record>> {
         if received.in_process && !self.0.in_process {
             return None;
         }
-        let wanted = self.0.policy.judge(user, info)?;
+        let wanted = self.0.policy.judge(user.map(Arc::as_ref), info)?;
         Some(Box::new(Record::new(
             self.0.log.clone(),
             wanted,

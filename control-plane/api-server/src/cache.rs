@@ -10,7 +10,6 @@ mod history;
 mod kind_cache;
 mod object;
 mod reader;
-mod scan;
 mod watch;
 mod watcher;
 
@@ -19,6 +18,5 @@ pub(crate) use feed::{Caches, FeedError};
 pub(crate) use kind_cache::{KindCache, Page, Selected};
 pub(crate) use object::{CachedObject, with_resource_version};
 pub(crate) use reader::CacheReader;
-pub(crate) use scan::{field_text, sub_object};
 pub(crate) use watch::{Change, Watch};
 pub(crate) use watcher::Interest;

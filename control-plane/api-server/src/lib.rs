@@ -68,6 +68,7 @@ mod testing;
 mod tokens;
 mod ttl;
 mod types;
+mod uid;
 mod verbs;
 mod virtuals;
 mod warnings;

@@ -273,7 +273,7 @@ impl Core {
         info: &RequestInfo,
         record: &mut Option<Box<Record>>,
     ) -> Result<Arc<UserInfo>, Status> {
-        let begin = |user: Option<&UserInfo>| {
+        let begin = |user: Option<&Arc<UserInfo>>| {
             let audit = self.audit.as_ref()?;
             audit.begin(user, info, received)
         };
@@ -285,7 +285,10 @@ impl Core {
             .authenticator
             .authenticate(received.headers, peer)
             .await;
-        let found = found.and_then(|user| user.ok_or_else(|| Status::unauthorized("Unauthorized")));
+        let found = found.and_then(|user| {
+            user.map(Arc::new)
+                .ok_or_else(|| Status::unauthorized("Unauthorized"))
+        });
         *record = begin(found.as_ref().ok());
         let user = found?;
         let other = self
@@ -294,7 +297,7 @@ impl Core {
         if let (Some(record), Some(other)) = (record, &other) {
             record.acts_as(other);
         }
-        Ok(Arc::new(other.unwrap_or(user)))
+        Ok(other.map_or(user, Arc::new))
     }
 
     /// The body of a request that changes something is read before its verb runs, where it is recorded.
@@ -321,7 +324,9 @@ impl Core {
                 .resource(&info.group, &info.version, &info.resource)?;
             return protobuf::decode(body, &resource.api_version, &resource.kind.kind).ok();
         }
-        let json = serde_json::from_slice(body).ok();
+        let json = api_machinery::parse_json(body)
+            .ok()
+            .map(|parsed| parsed.value);
         json.or_else(|| Some(crate::yaml::parse(body).ok()?.0))
     }
 

@@ -29,7 +29,7 @@ const SMALL_BYTES: usize = 64 << 10;
 
 /// An object in the version that a client asked for, beside the stored one where they differ.
 fn row(resource: &Resource, stored: &[u8]) -> Result<Row, Status> {
-    let stored: Value = serde_json::from_slice(stored).map_err(Status::internal_error)?;
+    let stored = crate::write::decode(stored)?;
     let mut served = stored.clone();
     if let Some(conversion) = &resource.conversion {
         conversion.to_served(&mut served);
@@ -101,7 +101,7 @@ fn written(
 /// A `Status`, given as JSON, as an answer in a format.
 pub(crate) fn refusal(status: StatusCode, format: Format, json: Vec<u8>) -> Answer {
     if format != Format::Json
-        && let Ok(value) = serde_json::from_slice(&json)
+        && let Ok(value) = crate::write::decode(&json)
         && let Ok(answer) = written(status, format, false, &value)
     {
         return answer;
@@ -178,7 +178,7 @@ pub(crate) fn event_object(
 
 /// A stored object as a value of the served version.
 pub(crate) fn served(resource: &Resource, stored: &[u8]) -> Result<Value, Status> {
-    let mut object = serde_json::from_slice(stored).map_err(Status::internal_error)?;
+    let mut object = crate::write::decode(stored)?;
     if let Some(conversion) = &resource.conversion {
         conversion.to_served(&mut object);
     }

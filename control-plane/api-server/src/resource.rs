@@ -243,7 +243,7 @@ impl Resource {
     /// The key below the kind's prefix.
     pub fn key(&self, namespace: &str, name: &str) -> String {
         if self.kind.namespaced {
-            format!("{namespace}/{name}")
+            [namespace, "/", name].concat()
         } else {
             name.to_owned()
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, ObjectMutExt, Status};
+use api_machinery::{ObjectExt, ObjectMutExt, Status, parse_stored};
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -53,14 +53,19 @@ pub(crate) enum Outcome {
 
 /// The bytes that the store holds for an object.
 pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
-    serde_json::to_vec(object)
-        .map(Bytes::from)
-        .map_err(Status::internal_error)
+    let mut json = Vec::with_capacity(1024);
+    serde_json::to_writer(&mut json, object).map_err(Status::internal_error)?;
+    Ok(json.into_boxed_slice().into())
+}
+
+/// The other way.
+pub(crate) fn decode(stored: &[u8]) -> Result<Value, Status> {
+    parse_stored(stored).ok_or_else(|| Status::internal_error("a stored object is no JSON"))
 }
 
 fn storage_key(resource: &Resource, key: &str) -> Result<Bytes, Status> {
     let cache = resource.stored("write")?;
-    Ok(Bytes::from(format!("{}{key}", cache.prefix)))
+    Ok([&cache.prefix, key].concat().into())
 }
 
 /// Puts an object that is at `expected` (0: does not exist).

@@ -1,10 +1,11 @@
 //! The event recorder: `Event` objects about other objects, as `kubectl describe` shows them.
 //!
 //! Repeats of the same event raise its count instead of making a new object. Recording never waits and never fails the
-//! caller: events are sent by one task, and the oldest are dropped when the API is slower than they come.
+//! caller: events are sent by one task, and new ones are dropped when the API is slower than they come.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
@@ -65,6 +66,7 @@ struct Remembered {
 #[derive(Clone)]
 pub struct EventRecorder {
     sender: mpsc::Sender<Occurrence>,
+    dropped: Arc<AtomicUsize>,
 }
 
 impl EventRecorder {
@@ -72,7 +74,10 @@ impl EventRecorder {
     pub fn start(client: Client, component: &'static str) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_LIMIT);
         tokio::spawn(send_all(client, component, receiver));
-        Self { sender }
+        Self {
+            sender,
+            dropped: Arc::default(),
+        }
     }
 
     /// Records that `reason` (one CamelCase word) happened to `object`.
@@ -94,6 +99,17 @@ impl EventRecorder {
         reason: &str,
         message: impl Into<String>,
     ) {
+        let Ok(place) = self.sender.try_reserve() else {
+            let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
+            if dropped % QUEUE_LIMIT == 1 {
+                tracing::warn!(
+                    reason,
+                    dropped,
+                    "event dropped: the queue of events is full"
+                );
+            }
+            return;
+        };
         let meta = object.metadata();
         let regarding = ObjectReference {
             api_version: Some(K::API_VERSION.into()),
@@ -113,17 +129,11 @@ impl EventRecorder {
             reason: reason.into(),
             message: message.into(),
         };
-        if self
-            .sender
-            .try_send(Occurrence {
-                identity,
-                regarding,
-                at: Timestamp::now(),
-            })
-            .is_err()
-        {
-            tracing::warn!(reason, "event dropped: the queue of events is full");
-        }
+        place.send(Occurrence {
+            identity,
+            regarding,
+            at: Timestamp::now(),
+        });
     }
 }
 

@@ -1,12 +1,14 @@
 //! Shared informers: one local, typed copy of each resource, kept current by one stream, used by everyone.
 //!
 //! A reader sees a state that was true a moment ago; whoever must not act on stale state writes with a
-//! resourceVersion or uid precondition, as with client-go.
+//! resourceVersion or uid precondition, as with client-go. Objects have no `managedFields` here, as in upstream's controllers:
+//! an update without them keeps those that are stored.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use api_machinery::scan;
 use futures::StreamExt;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -36,6 +38,12 @@ impl ObjectKey {
             meta.namespace.clone().unwrap_or_default(),
             meta.name.clone().unwrap_or_default(),
         )
+    }
+
+    /// The key of an object in JSON, which is not parsed for that.
+    pub fn of_json(json: &[u8]) -> Self {
+        let text = |name| scan::metadata_text(json, name).unwrap_or_default();
+        Self::new(text("namespace"), text("name"))
     }
 
     /// The namespace as typed calls take it.
@@ -237,7 +245,7 @@ impl<K: Kind> Informer<K> {
         callbacks.iter().for_each(|callback| callback(&change));
     }
 
-    async fn run(self, backend: Arc<dyn Backend>) {
+    async fn run(self, backend: Arc<dyn Backend>, only: Option<&'static str>) {
         let _end = Silence(self.clone());
         let mut stream = match backend.watch(K::GROUP, K::URL_PATH_SEGMENT) {
             Ok(stream) => stream,
@@ -250,17 +258,17 @@ impl<K: Kind> Informer<K> {
         let mut unconfirmed = BTreeSet::new();
         while let Some(event) = stream.next().await {
             match event {
+                RawEvent::Applied { json } | RawEvent::Deleted { json }
+                    if only.is_some() && scan::metadata_text(&json, "name").as_deref() != only => {}
                 RawEvent::Applied { json } => {
                     if let Some(object) = parse::<K>(&json) {
-                        unconfirmed.remove(&ObjectKey::of(&object));
+                        if !unconfirmed.is_empty() {
+                            unconfirmed.remove(&ObjectKey::of(&object));
+                        }
                         self.apply(object);
                     }
                 }
-                RawEvent::Deleted { json } => {
-                    if let Some(object) = parse::<K>(&json) {
-                        self.remove(&ObjectKey::of(&object));
-                    }
-                }
+                RawEvent::Deleted { json } => self.remove(&ObjectKey::of_json(&json)),
                 RawEvent::Restarted => {
                     unconfirmed = self.0.state.read().objects.keys().cloned().collect()
                 }
@@ -290,7 +298,11 @@ impl<K> Drop for Silence<K> {
 impl<K> State<K> {
     fn reindex(&mut self, key: &ObjectKey, old: Option<&K>, new: Option<&K>) {
         for index in self.indexes.values_mut() {
-            for value in old.map(index.values).unwrap_or_default() {
+            let [before, after] = [old, new].map(|o| o.map(index.values).unwrap_or_default());
+            if before == after {
+                continue;
+            }
+            for value in before {
                 if let Some(keys) = index.keys.get_mut(&value) {
                     keys.remove(key);
                     if keys.is_empty() {
@@ -298,7 +310,7 @@ impl<K> State<K> {
                     }
                 }
             }
-            for value in new.map(index.values).unwrap_or_default() {
+            for value in after {
                 index.keys.entry(value).or_default().insert(key.clone());
             }
         }
@@ -311,11 +323,14 @@ fn parse<K: Kind>(json: &[u8]) -> Option<K> {
         .ok()
 }
 
+/// A kind, and the one name that its objects must have, if any.
+type Subject = (TypeId, Option<&'static str>);
+
 /// All shared informers of the process: one per kind, started when first asked for.
 #[derive(Clone)]
 pub struct Informers {
     backend: Arc<dyn Backend>,
-    started: Arc<Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>>,
+    started: Arc<Mutex<HashMap<Subject, Arc<dyn Any + Send + Sync>>>>,
     synced: Arc<Mutex<Vec<watch::Receiver<bool>>>>,
     tasks: Arc<Mutex<tokio::task::JoinSet<()>>>,
 }
@@ -331,13 +346,22 @@ impl Informers {
     }
 
     pub fn get<K: Kind>(&self) -> Informer<K> {
+        self.start(None)
+    }
+
+    /// Only the objects of that name, in all namespaces: the others are neither parsed nor kept.
+    pub fn named<K: Kind>(&self, name: &'static str) -> Informer<K> {
+        self.start(Some(name))
+    }
+
+    fn start<K: Kind>(&self, only: Option<&'static str>) -> Informer<K> {
         let mut started = self.started.lock();
-        let informer = started.entry(TypeId::of::<K>()).or_insert_with(|| {
+        let informer = started.entry((TypeId::of::<K>(), only)).or_insert_with(|| {
             let informer = Informer::<K>::new();
             self.synced.lock().push(informer.0.synced.subscribe());
             self.tasks
                 .lock()
-                .spawn(informer.clone().run(self.backend.clone()));
+                .spawn(informer.clone().run(self.backend.clone(), only));
             Arc::new(informer)
         });
         informer

@@ -3,20 +3,27 @@
 //! Upstream's types have a zero time, so that a client may leave out a condition's `lastTransitionTime`. One such object
 //! must not hide from the controllers.
 
+use api_machinery::scan;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Upstream's zero time.
 const ZERO: &str = "0001-01-01T00:00:00Z";
 
+/// Leaves `managedFields` out.
+///
 /// # Errors
 /// What is wrong with the object as it is.
 pub(crate) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(json).or_else(|error| {
-        let mut value: Value = serde_json::from_slice(json)?;
+    let without = scan::take_managed_fields(json);
+    let json = without.as_ref().map_or(json, |(_, rest)| rest);
+    // Checked once, not string by string.
+    let json = std::str::from_utf8(json).map_err(serde::de::Error::custom)?;
+    serde_json::from_str(json).or_else(|error| {
+        let mut value: Value = serde_json::from_str(json)?;
         add_times(&mut value);
         // By way of text: a second reader for every type would add megabytes to the binary.
-        serde_json::from_slice(value.to_string().as_bytes()).map_err(|_| error)
+        serde_json::from_str(&value.to_string()).map_err(|_| error)
     })
 }
 

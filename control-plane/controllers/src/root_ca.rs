@@ -21,14 +21,11 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
 /// Keys are those of namespaces.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let namespaces = context.informer::<Namespace>();
-    let config_maps = context.informer::<ConfigMap>();
+    let config_maps = context.informers.named::<ConfigMap>(NAME);
     enqueue_on_change(&namespaces, queue);
     let keys = queue.clone();
     config_maps.on_change(move |change| {
-        let map = change.object();
-        if map.name() == NAME {
-            keys.add(ObjectKey::new("", map.namespace()));
-        }
+        keys.add(ObjectKey::new("", change.object().namespace()));
     });
     Arc::new(RootCa {
         context: context.clone(),

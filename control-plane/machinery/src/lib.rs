@@ -18,6 +18,7 @@ mod openapi;
 mod patch;
 mod protobuf;
 mod quantity;
+pub mod scan;
 mod schema;
 mod selector;
 mod status;

@@ -110,7 +110,8 @@ pub fn refusal_of(cycle: Cycle<'_>, checks: &Checks<'_>, node: &NodeInfo) -> Opt
 fn fits(cycle: Cycle<'_>, checks: &Checks<'_>, class: &mut Class, node: &NodeInfo) -> bool {
     class.fits(node, || checks.local_pass(node))
         && checks.others_pass(node)
-        && with_promised(cycle, node).is_none_or(|trial| checks.refusal(&trial).is_none())
+        && (cycle.cluster.nominated.is_empty()
+            || with_promised(cycle, node).is_none_or(|trial| checks.refusal(&trial).is_none()))
 }
 
 /// Looks at nodes until enough of them fit; answers these, and how many it has looked at.

@@ -35,7 +35,13 @@ pub fn best<'a>(
     let known: Vec<Scores> = known.collect();
     let mut totals = vec![0i64; nodes.len()];
     let mut add = |row: &Score, weight: i64, mut scores: Vec<i64>| {
-        normalize(&row.normalize, &mut scores);
+        // The same points for all decide nothing.
+        if scores.iter().all(|score| *score == scores[0]) {
+            return;
+        }
+        if !matches!(row.normalize, Normalize::AsIs) {
+            normalize(&row.normalize, &mut scores);
+        }
         for (total, score) in totals.iter_mut().zip(scores) {
             *total += score * weight;
         }

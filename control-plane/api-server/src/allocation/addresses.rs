@@ -8,7 +8,6 @@ use api_machinery::{
 use bytes::Bytes;
 use rand::Rng;
 use serde_json::{Value, json};
-use uuid::Uuid;
 
 use super::{families, invalid, needs_address};
 use crate::core::Core;
@@ -262,7 +261,7 @@ fn object(address: IpAddr, service: &Value) -> Value {
         "apiVersion": "networking.k8s.io/v1",
         "metadata": {
             "name": address.to_string(),
-            "uid": Uuid::new_v4().to_string(),
+            "uid": crate::uid::new(),
             "creationTimestamp": format_time(Timestamp::now()),
             "labels": {
                 "ipaddress.kubernetes.io/ip-family": if address.is_ipv4() { "IPv4" } else { "IPv6" },

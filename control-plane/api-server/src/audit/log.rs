@@ -20,6 +20,8 @@ const QUEUE_LIMIT: usize = 10_000;
 const QUEUE_BYTES_LIMIT: usize = 64 << 20;
 /// Bytes that are written at once.
 const BATCH_BYTES: usize = 1 << 20;
+/// Lines that follow a write are gathered for this long: to wake the thread for each costs more than to write it.
+const GATHERING: Duration = Duration::from_millis(5);
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -111,10 +113,14 @@ fn write(
             errors.inc();
             tracing::error!(%error, "the audit log cannot be written: events are lost");
         }
+        let is_behind = batch.len() >= BATCH_BYTES;
         batch.clear();
         batch.shrink_to(BATCH_BYTES / 16);
         for done in waiting {
             let _ = done.send(());
+        }
+        if !is_behind {
+            std::thread::sleep(GATHERING);
         }
     }
 }

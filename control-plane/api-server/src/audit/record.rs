@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_machinery::{
-    Schema, Status, decode_protobuf, format_micro_time, is_protobuf, protobuf_metadata,
+    Schema, Status, decode_protobuf, format_micro_time, is_protobuf, parse_stored,
+    protobuf_metadata, scan,
 };
 use bytes::Bytes;
 use futures::StreamExt;
@@ -20,7 +21,6 @@ use super::log::Log;
 use super::policy::{Level, Stage, Wanted};
 use crate::answer::Answer;
 use crate::body::AnswerBody;
-use crate::cache::{field_text, sub_object};
 use crate::identity::{Decision, UserInfo};
 use crate::notes::{Audited, Notes};
 use crate::request::RequestInfo;
@@ -29,6 +29,8 @@ use crate::request::RequestInfo;
 const USER_AGENT_LIMIT: usize = 1024;
 /// Bytes of an answer in pieces (a list) that a line takes: what upstream's `--audit-log-truncate-max-event-size` is by itself.
 const ANSWER_BYTES_LIMIT: usize = 10 << 20;
+/// Of a line without objects.
+const USUAL_LINE_BYTES: usize = 1024;
 /// Says on an event that its objects were left out.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 const MANAGED_FIELDS: &str = "managedFields";
@@ -52,7 +54,7 @@ pub(crate) struct Record {
     received: String,
     uri: String,
     verb: &'static str,
-    user: Option<UserInfo>,
+    user: Option<Arc<UserInfo>>,
     impersonated: Option<UserInfo>,
     source_ips: Vec<String>,
     user_agent: String,
@@ -69,7 +71,7 @@ impl Record {
     pub(super) fn new(
         log: Log,
         wanted: Wanted,
-        user: Option<&UserInfo>,
+        user: Option<&Arc<UserInfo>>,
         info: &RequestInfo,
         received: &Received<'_>,
     ) -> Self {
@@ -85,7 +87,7 @@ impl Record {
         let record = Self {
             log,
             wanted,
-            id: uuid::Uuid::new_v4().to_string(),
+            id: crate::uid::new(),
             received: format_micro_time(Timestamp::now()),
             uri: match received.query {
                 "" => received.path.to_owned(),
@@ -185,7 +187,7 @@ impl Record {
                     let body = as_json(body, whole);
                     self.complete_reference(&body);
                     if whole {
-                        let object = serde_json::from_slice(&body).ok();
+                        let object = parse_stored(&body);
                         self.response = object.map(|object| self.without_managed_fields(object));
                     }
                 }
@@ -208,10 +210,9 @@ impl Record {
         let Some(object) = &mut self.object else {
             return;
         };
-        let metadata = sub_object(body, "metadata");
         let fill = |field: &mut String, name: &str| {
             if field.is_empty()
-                && let Some(text) = metadata.and_then(|metadata| field_text(metadata, name))
+                && let Some(text) = scan::metadata_text(body, name)
             {
                 *field = text.into_owned();
             }
@@ -252,7 +253,7 @@ impl Record {
             stage: stage.as_str(),
             request_uri: &self.uri,
             verb: self.verb,
-            user: self.user.as_ref().map(User::from).unwrap_or_default(),
+            user: self.user.as_deref().map(User::from).unwrap_or_default(),
             impersonated_user: self.impersonated.as_ref().map(User::from),
             source_ips: &self.source_ips,
             user_agent: &self.user_agent,
@@ -264,7 +265,8 @@ impl Record {
             stage_timestamp: &now,
             annotations: annotations.collect(),
         };
-        let mut line = serde_json::to_vec(&event).expect("an event is JSON");
+        let mut line = Vec::with_capacity(USUAL_LINE_BYTES);
+        serde_json::to_writer(&mut line, &event).expect("an event is JSON");
         line.push(b'\n');
         self.log.write(line);
     }

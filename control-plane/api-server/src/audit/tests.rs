@@ -50,7 +50,7 @@ fn begin(auditor: &Auditor, method: Method, path: &str) -> Option<Box<Record>> {
         ..UserInfo::default()
     };
     let info = RequestInfo::parse(&method, path, "");
-    auditor.begin(Some(&user), &info, &received)
+    auditor.begin(Some(&user.into()), &info, &received)
 }
 
 const CREATED: &str = r#"{"kind":"ConfigMap","metadata":{"resourceVersion":"7","name":"m","uid":"u","managedFields":[{}]},"data":{"a":"b"}}"#;

@@ -3,12 +3,11 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-use api_machinery::{ObjectMutExt, ProtobufObject, parse_stored};
+use api_machinery::{ObjectMutExt, ProtobufObject, parse_stored, scan};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::Value;
 
 use super::encoded::{Encoded, Lengths};
-use super::scan;
 use crate::store::{Entry, Revision};
 
 /// What the resourceVersion is written as.
@@ -99,11 +98,8 @@ impl CachedObject {
 
     /// The text of the scalar at a path (dots between names).
     pub fn field(&self, path: &str) -> Option<Cow<'_, str>> {
-        let mut value: &[u8] = &self.json;
-        for step in path.split('.') {
-            value = scan::find(value, &[step])?;
-        }
-        scan::text(value)
+        let path: Vec<&str> = path.split('.').collect();
+        scan::text(scan::find(&self.json, &path)?)
     }
 
     /// The parsed object, kept and shared. For readers that come back; others parse [`CachedObject::json`] themselves.

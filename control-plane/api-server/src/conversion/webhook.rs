@@ -6,7 +6,6 @@ use std::time::Duration;
 use api_machinery::{ObjectExt, Reason, Status};
 use serde_json::Value;
 use structural::{ConversionReview, Version};
-use uuid::Uuid;
 
 use crate::webhook::{WebhookServer, WebhookServers};
 
@@ -42,7 +41,7 @@ impl Converter {
         if others.is_empty() {
             return Ok(objects);
         }
-        let uid = Uuid::new_v4().to_string();
+        let uid = crate::uid::new();
         let review = ConversionReview::new(&self.webhook, uid, &others, &wanted.api_version);
         let converted = self.ask(&review).await;
         let converted = converted.map_err(|why| Status::new(500, Reason::Unknown, why))?;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use structural::{Definition, Version, condition};
 
 use super::{Standing, View};
-use crate::cache::{CachedObject, Caches, KindCache, sub_object};
+use crate::cache::{CachedObject, Caches, KindCache};
 use crate::conversion::{Conversion, Converter};
 use crate::resource::Resource;
 use crate::strategy;
@@ -149,8 +149,9 @@ impl Defined {
 /// The bytes of an object within an object.
 fn part<'o>(object: &'o CachedObject, path: &[&str]) -> Option<&'o [u8]> {
     let whole: &[u8] = &object.json;
-    path.iter()
-        .try_fold(whole, |within, name| sub_object(within, name))
+    path.iter().try_fold(whole, |within, name| {
+        api_machinery::scan::sub_object(within, name)
+    })
 }
 
 fn prefix(definition: &Definition) -> String {

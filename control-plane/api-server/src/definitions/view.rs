@@ -274,7 +274,7 @@ impl View {
     /// # Errors
     /// Those of the webhook.
     pub async fn shown(&self, stored: &[u8]) -> Result<Bytes, Status> {
-        let object = serde_json::from_slice(stored).map_err(Status::internal_error)?;
+        let object = crate::write::decode(stored)?;
         crate::write::encode(&self.to_version(object).await?)
     }
 }

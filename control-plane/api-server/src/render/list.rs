@@ -31,7 +31,7 @@ struct Form {
 
 impl Form {
     fn item(&self, stored: &[u8]) -> Result<Value, Status> {
-        let stored: Value = serde_json::from_slice(stored).map_err(Status::internal_error)?;
+        let stored = crate::write::decode(stored)?;
         let Shape::Table(_) = self.shape else {
             let served = self.served(stored);
             return Ok(match self.shape {

@@ -6,7 +6,6 @@ use api_machinery::{
     FieldError, FieldPath, ObjectExt, ObjectMutExt, Quantity, QuantityFormat, qualified_name_errors,
 };
 use serde_json::Value;
-use uuid::Uuid;
 
 use super::Rules;
 use super::checks::{Errors, invalid_each};
@@ -37,7 +36,7 @@ impl Rules for LimitRange {
     /// This kind alone needs no name.
     fn prepare_create(&self, object: &mut Value) {
         if object.name().is_empty() {
-            object.set(&["metadata", "name"], Uuid::new_v4().to_string());
+            object.set(&["metadata", "name"], crate::uid::new());
         }
     }
 

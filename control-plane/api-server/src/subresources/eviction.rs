@@ -162,7 +162,7 @@ async fn remove(
         let json =
             verbs::update_object(core, cx, resource, UpdatePath::Admitted, &change, false).await?;
         if options.resource_version.is_some() {
-            let pod: Value = serde_json::from_slice(&json).map_err(Status::internal_error)?;
+            let pod = crate::write::decode(&json)?;
             options.resource_version = Some(pod.resource_version().to_owned());
         }
     }

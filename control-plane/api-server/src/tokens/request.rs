@@ -51,7 +51,7 @@ impl ServiceAccountTokens {
             exp: issued + if extended { EXTENDED_SECONDS } else { seconds },
             iat: issued,
             iss: self.0.config.issuer.clone(),
-            jti: uuid::Uuid::new_v4().to_string(),
+            jti: crate::uid::new(),
             kubernetes: Bound {
                 warnafter: extended.then_some(issued + seconds),
                 ..bound

@@ -4,7 +4,6 @@ use api_machinery::{ObjectExt, ObjectMutExt, Reason, Status, generate_name};
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
-use uuid::Uuid;
 
 use crate::answer::{Answer, Context};
 use crate::body::RequestBody;
@@ -115,7 +114,7 @@ async fn insert(
     for field in &empty {
         field.put_back(&mut object, None);
     }
-    prepare::create(resource, &mut object, Uuid::new_v4().to_string())?
+    prepare::create(resource, &mut object, crate::uid::new())?
         .into_iter()
         .for_each(|sentence| cx.warn(sentence));
     resource.forget_empty(&mut object, &empty);

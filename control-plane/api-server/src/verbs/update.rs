@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{FieldErrors, ObjectExt, ObjectMutExt, Status, same};
+use api_machinery::{FieldErrors, ObjectExt, ObjectMutExt, Status, same, scan};
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
@@ -31,7 +31,7 @@ pub(crate) enum UpdatePath {
     Status,
     /// What a subresource with rules of its own lets change.
     Part(&'static Part),
-    /// All of it, by the server itself: what asked for it was admitted as what it is (a binding, an eviction).
+    /// All of a pod, by the server itself: what asked for it was admitted as what it is (a binding, an eviction).
     Admitted,
 }
 
@@ -153,13 +153,33 @@ async fn attempt_update(
     current: &Arc<CachedObject>,
     attempt: usize,
 ) -> Result<Outcome, Status> {
-    let old = Arc::new(resource.parse(current));
+    // What the server changes by itself has no owner, and admission does not see it: the owners stay text.
+    let apart = match path {
+        UpdatePath::Admitted => scan::take_managed_fields(&current.json),
+        _ => None,
+    };
+    let old = Arc::new(match &apart {
+        Some((_, rest)) => write::decode(rest)?,
+        None => resource.parse(current),
+    });
     let served_old = served(resource, &old);
     let mut object = change(&served_old)?;
     check_versions(resource, &mut object, &old)?;
     let (mut object, settled) = match path {
         UpdatePath::Admitted => (stored(resource, object), Vec::new()),
-        _ => judged(core, cx, resource, path, dry_run, object, &old, served_old).await?,
+        _ => {
+            judged(
+                core,
+                cx,
+                resource,
+                path,
+                dry_run,
+                object,
+                &old,
+                served_old.clone(),
+            )
+            .await?
+        }
     };
     if delete_steps::is_finished(resource, &object, &old) {
         return delete_steps::finish(core, cx, resource, current, &old, dry_run).await;
@@ -170,7 +190,14 @@ async fn attempt_update(
         return Ok(Outcome::Unchanged);
     }
     object.remove_field(&["metadata", "resourceVersion"]);
-    let value = resource.encode(&object).await?;
+    let mut value = resource.encode(&object).await?;
+    if let Some((_, whole)) =
+        apart.and_then(|(owners, _)| scan::replace_managed_fields(&value, owners))
+    {
+        value = whole.into();
+    }
+    // While they are in the processor's cache, and their memory can serve the next request.
+    drop((object, old, served_old));
     if dry_run {
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));

@@ -26,7 +26,7 @@ const TOKEN_NAME_PREFIX: &str = "bootstrap-token-";
 /// There is one key only: the ConfigMap's.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let secrets = context.informer::<Secret>();
-    let config_maps = context.informer::<ConfigMap>();
+    let config_maps = context.informers.named::<ConfigMap>(NAME);
     let keys = queue.clone();
     secrets.on_change(move |change| {
         if is_token(change.object()) {
@@ -35,8 +35,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     let keys = queue.clone();
     config_maps.on_change(move |change| {
-        let map = change.object();
-        if map.name() == NAME && map.namespace() == NAMESPACE {
+        if change.object().namespace() == NAMESPACE {
             keys.add(ObjectKey::new(NAMESPACE, NAME));
         }
     });

@@ -6,9 +6,23 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::{FOREGROUND, ORPHAN};
+
+/// What the graph needs of an object's metadata. Every write of every kind is read for it.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Metadata {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+    deletion_timestamp: Option<IgnoredAny>,
+    finalizers: Option<Vec<String>>,
+    owner_references: Option<Vec<OwnerReference>>,
+}
 
 /// Which object a node stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,11 +115,11 @@ impl Graph {
     }
 
     /// The object exists in this form. Answers the uids that have to be looked at.
-    pub(super) fn apply(&mut self, identity: Identity, meta: &ObjectMeta) -> BTreeSet<String> {
+    pub(super) fn apply(&mut self, identity: Identity, meta: &Metadata) -> BTreeSet<String> {
         let mut affected = BTreeSet::new();
         let uid = identity.uid.clone();
         let owners = meta.owner_references.clone().unwrap_or_default();
-        let old = self.nodes.get(&uid).cloned();
+        let mut old = self.nodes.remove(&uid);
         let has = |finalizer: &str| meta.finalizers.iter().flatten().any(|f| f == finalizer);
         let node = Node {
             observed: true,
@@ -114,8 +128,8 @@ impl Graph {
             orphan: has(ORPHAN),
             owners: owners.clone(),
             dependents: old
-                .as_ref()
-                .map(|n| n.dependents.clone())
+                .as_mut()
+                .map(|n| std::mem::take(&mut n.dependents))
                 .unwrap_or_default(),
             identity,
         };
@@ -233,7 +247,7 @@ mod tests {
             name: uid.into(),
             uid: uid.into(),
         };
-        let meta: ObjectMeta = serde_json::from_value(meta).expect("metadata");
+        let meta: Metadata = serde_json::from_value(meta).expect("metadata");
         graph
             .apply(identity, &meta)
             .into_iter()

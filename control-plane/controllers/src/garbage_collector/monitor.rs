@@ -6,27 +6,22 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use api_client::{Change, RawEvent, WatchStream};
+use api_client::{Change, ObjectKey, RawEvent, WatchStream};
+use api_machinery::scan;
 use futures::StreamExt;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
-use super::graph::{Graph, Identity};
+use super::graph::{Graph, Identity, Metadata};
 use super::uid_key;
 use crate::context::{Context, Queue};
 use crate::resources::{ApiResource, discover};
 
 /// Between a failed look at discovery and the next.
 const RETRY: std::time::Duration = std::time::Duration::from_secs(1);
-
-#[derive(Deserialize)]
-struct Object {
-    metadata: ObjectMeta,
-}
 
 /// The running watches.
 pub(super) struct Monitors {
@@ -198,9 +193,9 @@ struct Watching {
     queue: Queue,
     graph: Arc<Mutex<Graph>>,
     /// uid by namespace and name.
-    known: HashMap<(String, String), String>,
+    known: HashMap<ObjectKey, String>,
     /// Objects that a restarted stream has not confirmed yet.
-    unconfirmed: HashSet<(String, String)>,
+    unconfirmed: HashSet<ObjectKey>,
     monitors: std::sync::Weak<Monitors>,
     /// Whether the monitors still wait for this watch.
     counted: bool,
@@ -217,11 +212,7 @@ impl Watching {
         while let Some(event) = stream.next().await {
             match event {
                 RawEvent::Applied { json } => self.apply(&json),
-                RawEvent::Deleted { json } => {
-                    if let Some(meta) = self.parse(&json) {
-                        self.remove(&place(&meta));
-                    }
-                }
+                RawEvent::Deleted { json } => self.remove(&ObjectKey::of_json(&json)),
                 RawEvent::Restarted => self.unconfirmed = self.known.keys().cloned().collect(),
                 RawEvent::Synced => {
                     for place in std::mem::take(&mut self.unconfirmed) {
@@ -241,18 +232,17 @@ impl Watching {
         }
     }
 
-    fn parse(&self, json: &[u8]) -> Option<ObjectMeta> {
-        let object: Result<Object, _> = serde_json::from_slice(json);
-        object
+    fn parse(&self, json: &[u8]) -> Option<Metadata> {
+        let from_metadata = scan::from(json, &["metadata"]).unwrap_or_default();
+        Metadata::deserialize(&mut serde_json::Deserializer::from_slice(from_metadata))
             .inspect_err(|error| tracing::error!(resource = self.resource.name(), %error, "an object cannot be read"))
             .ok()
-            .map(|object| object.metadata)
     }
 
     fn apply(&mut self, json: &[u8]) {
         let Some(meta) = self.parse(json) else { return };
-        let place = place(&meta);
-        let uid = meta.uid.clone().unwrap_or_default();
+        let place = ObjectKey::new(&meta.namespace, &meta.name);
+        let uid = meta.uid.clone();
         self.unconfirmed.remove(&place);
         if self.known.get(&place).is_some_and(|known| *known != uid) {
             // Deleted and made anew while the stream was away.
@@ -261,8 +251,8 @@ impl Watching {
         let identity = Identity {
             group: self.resource.group.clone(),
             kind: self.resource.kind.clone(),
-            namespace: place.0.clone(),
-            name: place.1.clone(),
+            namespace: place.namespace.clone(),
+            name: place.name.clone(),
             uid: uid.clone(),
         };
         self.known.insert(place, uid);
@@ -270,18 +260,11 @@ impl Watching {
         affected.iter().for_each(|uid| self.queue.add(uid_key(uid)));
     }
 
-    fn remove(&mut self, place: &(String, String)) {
+    fn remove(&mut self, place: &ObjectKey) {
         let Some(uid) = self.known.remove(place) else {
             return;
         };
         let affected = self.graph.lock().remove(&uid);
         affected.iter().for_each(|uid| self.queue.add(uid_key(uid)));
     }
-}
-
-fn place(meta: &ObjectMeta) -> (String, String) {
-    (
-        meta.namespace.clone().unwrap_or_default(),
-        meta.name.clone().unwrap_or_default(),
-    )
 }

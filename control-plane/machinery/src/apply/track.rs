@@ -87,7 +87,7 @@ fn after_update(
     new: &Value,
     theirs: Option<Value>,
 ) -> Option<Value> {
-    let known = live.pointer("/metadata/managedFields");
+    let known = live.field(&["metadata", "managedFields"]);
     if writer.subresource.is_empty() && managed::is_reset(theirs.as_ref()) {
         return None;
     }

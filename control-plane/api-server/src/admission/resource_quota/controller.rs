@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Client, RawEvent, User, Verb};
-use api_machinery::{ObjectExt, Status};
+use api_machinery::{ObjectExt, Status, parse_stored, scan};
 use bytes::Bytes;
 use futures::StreamExt;
 use serde_json::Value;
@@ -83,10 +83,11 @@ fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     if !relevant {
         return None;
     }
-    let object: Value = serde_json::from_slice(json).ok()?;
     // Its usage changes with every object that is made: that was counted.
-    let counted = plural == "resourcequotas" && !gone && is_counted(&object);
-    (!counted).then(|| object.namespace().to_owned())
+    if plural == "resourcequotas" && !gone && is_counted(&parse_stored(json)?) {
+        return None;
+    }
+    scan::metadata_text(json, "namespace").map(String::from)
 }
 
 /// Whether a quota's status is about what its spec limits.

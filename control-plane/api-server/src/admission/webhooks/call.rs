@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use api_machinery::{Status, go_quote, qualified_name_errors};
-use uuid::Uuid;
 
 use super::configuration::Webhook;
 use super::review::{self, Verdict};
@@ -139,7 +138,7 @@ impl Webhook {
                        (v1, v1beta1)";
             Failure::of_webhook(400, why)
         })?;
-        let uid = Uuid::new_v4().to_string();
+        let uid = crate::uid::new();
         let question = review::question(version, &uid, write, shown);
         let timeout = self.patience(write)?;
         let answered = self.server.post(question.into(), timeout).await;

@@ -4,18 +4,53 @@
 //! no allocation but for strings that hold escapes.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
 
 /// The raw JSON of the value at `path` below the object `json`.
-pub(super) fn find<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
-    let mut value = json;
+pub fn find<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
+    seek(json, path)?.value()
+}
+
+/// The value at `path` and all that follows it, for a parser that finds the value's end by itself.
+pub fn from<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
+    json.get(seek(json, path)?.at..)
+}
+
+/// Stops before the value at `path`: what lies behind it is not looked at.
+fn seek<'a>(json: &'a [u8], path: &[&str]) -> Option<Scanner<'a>> {
+    let mut scanner = Scanner { json, at: 0 };
     for step in path {
-        value = members(value).find(|(key, _)| *key == step.as_bytes())?.1;
+        scanner.open()?;
+        while scanner.key()? != step.as_bytes() {
+            scanner.value()?;
+        }
     }
-    Some(value)
+    Some(scanner)
+}
+
+/// The text of a scalar in an object's metadata.
+pub fn metadata_text<'a>(json: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
+    text(find(json, &["metadata", name])?)
+}
+
+/// An object's `managedFields`, and the object with `null` in their place. They are often half of its values, and few readers
+/// need them.
+pub fn take_managed_fields(json: &[u8]) -> Option<(&[u8], Vec<u8>)> {
+    replace_managed_fields(json, b"null")
+}
+
+/// An object's `managedFields`, and the object with others in their place.
+pub fn replace_managed_fields<'a>(json: &'a [u8], others: &[u8]) -> Option<(&'a [u8], Vec<u8>)> {
+    let mut scanner = seek(json, &["metadata", "managedFields"])?;
+    let before = &json[..scanner.at];
+    let fields = scanner.value()?;
+    Some((fields, [before, others, &json[scanner.at..]].concat()))
 }
 
 /// A scalar's text: a string's content, `true`, `12`. `None` for null, objects and lists.
-pub(super) fn text(raw: &[u8]) -> Option<Cow<'_, str>> {
+pub fn text(raw: &[u8]) -> Option<Cow<'_, str>> {
     match raw.first()? {
         b'"' if memchr::memchr(b'\\', raw).is_some() => {
             serde_json::from_slice::<String>(raw).ok().map(Cow::Owned)
@@ -29,62 +64,34 @@ pub(super) fn text(raw: &[u8]) -> Option<Cow<'_, str>> {
 }
 
 /// The object that is the member `name` of the object `json`.
-pub(crate) fn sub_object<'a>(json: &'a [u8], name: &str) -> Option<&'a [u8]> {
+pub fn sub_object<'a>(json: &'a [u8], name: &str) -> Option<&'a [u8]> {
     find(json, &[name]).filter(|value| value.first() == Some(&b'{'))
 }
 
-/// The text of the scalar member `name` of the object `json`.
-pub(crate) fn field_text<'a>(json: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
-    text(find(json, &[name])?)
-}
-
 /// Offset just behind the opening brace of `metadata`, and whether the metadata holds a resourceVersion.
-pub(super) fn metadata_start(json: &[u8]) -> Option<(usize, bool)> {
-    let mut members = members(json);
-    if !members.open {
-        return None;
-    }
-    while members.key()? != b"metadata" {
-        members.scanner.value()?;
-    }
-    let metadata = json.get(members.scanner.at..)?;
+pub fn metadata_start(json: &[u8]) -> Option<(usize, bool)> {
+    static VERSION: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(b"\"resourceVersion\""));
+    let at = seek(json, &["metadata"])?.at;
+    let metadata = json.get(at..)?;
     // Our own writes have none, and most objects tell no other: that is seen at once, however long they are.
-    let has_version = memchr::memmem::find(metadata, b"\"resourceVersion\"").is_some()
-        && find(metadata, &["resourceVersion"]).is_some();
-    (metadata.first() == Some(&b'{')).then_some((members.scanner.at + 1, has_version))
+    let has_version =
+        VERSION.find(metadata).is_some() && find(metadata, &["resourceVersion"]).is_some();
+    (metadata.first() == Some(&b'{')).then_some((at + 1, has_version))
 }
 
 /// The members of an object: raw keys without quotes, raw values. Ends at the first thing that is not well-formed.
-pub(super) fn members(object: &[u8]) -> Members<'_> {
+pub fn members(object: &[u8]) -> Members<'_> {
     let mut scanner = Scanner {
         json: object,
         at: 0,
     };
-    scanner.space();
-    let open = scanner.take(b'{');
+    let open = scanner.open().is_some();
     Members { scanner, open }
 }
 
-pub(super) struct Members<'a> {
+pub struct Members<'a> {
     scanner: Scanner<'a>,
     open: bool,
-}
-
-impl<'a> Members<'a> {
-    /// The next key without its quotes; its value comes next.
-    fn key(&mut self) -> Option<&'a [u8]> {
-        let scanner = &mut self.scanner;
-        scanner.space();
-        scanner.take(b',');
-        scanner.space();
-        let key = scanner.string()?;
-        scanner.space();
-        if !scanner.take(b':') {
-            return None;
-        }
-        scanner.space();
-        key.get(1..key.len() - 1)
-    }
 }
 
 impl<'a> Iterator for Members<'a> {
@@ -95,7 +102,7 @@ impl<'a> Iterator for Members<'a> {
             return None;
         }
         self.open = false;
-        let member = (self.key()?, self.scanner.value()?);
+        let member = (self.scanner.key()?, self.scanner.value()?);
         self.open = true;
         Some(member)
     }
@@ -121,6 +128,26 @@ impl<'a> Scanner<'a> {
         let found = self.peek() == Some(byte);
         self.at += usize::from(found);
         found
+    }
+
+    /// Enters an object.
+    fn open(&mut self) -> Option<()> {
+        self.space();
+        self.take(b'{').then_some(())
+    }
+
+    /// The next key without its quotes; its value comes next.
+    fn key(&mut self) -> Option<&'a [u8]> {
+        self.space();
+        self.take(b',');
+        self.space();
+        let key = self.string()?;
+        self.space();
+        if !self.take(b':') {
+            return None;
+        }
+        self.space();
+        key.get(1..key.len() - 1)
     }
 
     /// With its quotes.
@@ -210,6 +237,17 @@ mod tests {
             let inner: Value = serde_json::from_slice(find(json.as_bytes(), &["first", "z"]).expect("found")).expect("json");
             prop_assert_eq!(&inner, &value["first"]["z"]);
             prop_assert_eq!(members(json.as_bytes()).count(), value.as_object().expect("object").len());
+        }
+
+        #[test]
+        fn managed_fields_go_and_come_back(text in ".{0,12}") {
+            let decoy = json!({"managedFields": [text]});
+            let mut value = json!({"data": {"metadata": decoy}, "metadata": {"labels": decoy, "managedFields": [decoy], "uid": text}});
+            let json = value.to_string();
+            let (fields, without) = take_managed_fields(json.as_bytes()).expect("found");
+            value["metadata"]["managedFields"] = Value::Null;
+            prop_assert_eq!(&without, &value.to_string().into_bytes());
+            prop_assert_eq!(replace_managed_fields(&without, fields).expect("found").1, json.as_bytes());
         }
 
         #[test]
