@@ -5,12 +5,12 @@
 
 mod documents;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::{KindTable, Status};
 use arc_swap::ArcSwap;
+use foldhash::{HashMap, HashMapExt};
 use tokio::sync::watch;
 
 use crate::cache::Caches;

@@ -111,7 +111,10 @@ impl Record {
 
     /// For the answer's header `Audit-Id`.
     pub fn id(&self) -> Option<HeaderValue> {
-        HeaderValue::from_str(&self.id).ok()
+        let mut id = HeaderValue::from_str(&self.id).ok()?;
+        // It never repeats: this keeps it out of HTTP/2's table of headers, where it would displace those that do.
+        id.set_sensitive(true);
+        Some(id)
     }
 
     pub fn acts_as(&mut self, user: &UserInfo) {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{Items, UNREAD_TIMEOUT, unread};
@@ -12,6 +12,9 @@ use crate::cache::CachedObject;
 const CHUNK_BYTES: usize = 56 << 10;
 /// With its last object a piece mostly stays within what TLS sends in one write.
 const CHUNK_CAPACITY: usize = 64 << 10;
+/// A piece begins so far into its memory. TLS copies it to just behind the start of a page, and AMD's processors copy twenty times
+/// slower to a place that lies a few bytes further into its page than the source.
+const SKEW: usize = 256;
 /// A list of more bytes is given up when nobody reads it: it holds objects that may have been replaced since.
 const HOLDS_MUCH_BYTES: u64 = 1 << 20;
 
@@ -97,7 +100,9 @@ impl ListBody {
             return Some(self.large.split_to(piece));
         }
         let most = usize::try_from(self.remaining).unwrap_or(usize::MAX);
-        let mut chunk = BytesMut::with_capacity(most.min(CHUNK_CAPACITY));
+        let mut chunk = BytesMut::with_capacity(most.saturating_add(SKEW).min(CHUNK_CAPACITY));
+        chunk.put_bytes(0, SKEW);
+        chunk.advance(SKEW);
         self.fill(&mut left.objects, &mut chunk, CHUNK_BYTES);
         Some(chunk.freeze())
     }
@@ -110,21 +115,25 @@ impl ListBody {
         enough: usize,
     ) {
         chunk.put_slice(&std::mem::take(&mut self.head));
+        let mut taken = 0;
         while chunk.len() < enough {
-            let Some(object) = objects.next() else {
+            let Some(object) = objects.as_slice().get(taken) else {
                 chunk.put_slice(&std::mem::take(&mut self.tail));
-                return;
+                break;
             };
+            taken += 1;
             let is_first = std::mem::replace(&mut self.first, false);
-            let item = self.items.of(&object);
+            let item = self.items.of(object);
             let length = item.bytes().len();
             self.items.put_head(length, is_first, chunk);
             if length >= enough {
                 self.large = item.into_bytes();
-                return;
+                break;
             }
             chunk.put_slice(item.bytes());
         }
+        // Not between the copies: each release would wait for the copy before it.
+        objects.take(taken).for_each(drop);
     }
 
     /// All of it at once.

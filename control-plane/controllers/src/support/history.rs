@@ -191,7 +191,8 @@ pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSp
         .get("template")?
         .clone();
     template.as_object_mut()?.shift_remove("$patch");
-    serde_json::from_value(template).ok()
+    // By way of text: a second reader of pods would add much to the binary.
+    serde_json::from_str(&template.to_string()).ok()
 }
 
 #[cfg(test)]
