@@ -54,7 +54,10 @@ pub(crate) struct Core {
     pub reach: Arc<Reach>,
     /// Those who convert custom resources.
     pub webhooks: WebhookServers,
+    /// A shutdown has begun: it ends the listener and the watches.
     pub stop: CancellationToken,
+    /// The last request is answered: it ends what requests rely on, such as the caches' feed and the tunnels to webhooks.
+    pub drained: CancellationToken,
 }
 
 impl Core {

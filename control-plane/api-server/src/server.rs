@@ -64,9 +64,9 @@ pub struct ApiServer {
     backend: Arc<CoreBackend>,
     reader: Arc<CacheReader>,
     address: Option<SocketAddr>,
-    stop: CancellationToken,
     /// Nothing goes on without it, least of all after a start that broke off.
     _ends_with_it: DropGuard,
+    connections: TaskTracker,
     tasks: TaskTracker,
 }
 
@@ -87,11 +87,11 @@ impl ApiServer {
         let listener = bound(config.listen).await?;
         let root_key = config.encryption_key.as_deref();
         let (store, encryption) = patiently(|| sealed(store.clone(), root_key)).await?;
-        let stop = CancellationToken::new();
-        let ends_with_it = stop.clone().drop_guard();
-        let tasks = TaskTracker::new();
+        let drained = CancellationToken::new();
+        let ends_with_it = drained.clone().drop_guard();
+        let (connections, tasks) = (TaskTracker::new(), TaskTracker::new());
         let table = KindTable::builtin();
-        let caches = filled(&store, &table, &stop, &tasks).await?;
+        let caches = filled(&store, &table, &drained, &tasks).await?;
         let backend = Arc::new(CoreBackend::default());
         let (built_in, serving) = served_at_first(&table, &caches);
         let reader = Arc::new(CacheReader::new(caches.clone(), serving.clone()));
@@ -135,19 +135,19 @@ impl ApiServer {
             aggregation: Arc::new(aggregation),
             webhooks: WebhookServers::new(reach.clone()),
             reach,
-            stop: stop.clone(),
+            stop: drained.child_token(),
+            drained,
         });
         backend.fill(core.clone());
         follow(&core, &backend, built_in, &tasks).await;
         patiently(|| bootstrap(&core)).await?;
-        tasks.spawn(compaction::run(core.caches.clone(), stop.clone()));
-        let address = accept(listener, config.tls, &core, &tasks);
+        tasks.spawn(compaction::run(core.caches.clone(), core.stop.clone()));
         Ok(Self {
+            address: accept(listener, config.tls, &core, &connections),
             core,
             backend,
             reader,
-            address,
-            stop,
+            connections,
             _ends_with_it: ends_with_it,
             tasks,
         })
@@ -190,9 +190,15 @@ impl ApiServer {
 
     /// Accepts no more and ends watches; waits for running requests for a while.
     pub async fn shutdown(&self) {
-        self.stop.cancel();
-        self.tasks.close();
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.tasks.wait()).await;
+        let deadline = tokio::time::Instant::now() + DRAIN_TIMEOUT;
+        for (signal, tasks) in [
+            (&self.core.stop, &self.connections),
+            (&self.core.drained, &self.tasks),
+        ] {
+            signal.cancel();
+            tasks.close();
+            let _ = tokio::time::timeout_at(deadline, tasks.wait()).await;
+        }
         if let Some(audit) = &self.core.audit {
             audit.flush().await;
         }
@@ -270,9 +276,9 @@ async fn follow(
 ) {
     let mut definitions = Follower::new(core.clone(), backend.clone(), built_in);
     definitions.take_up().await;
-    tasks.spawn(definitions.run(core.stop.clone()));
+    tasks.spawn(definitions.run(core.drained.clone()));
     let aggregation = core.aggregation.clone();
-    tasks.spawn(aggregation.follow(backend.clone(), core.stop.clone()));
+    tasks.spawn(aggregation.follow(backend.clone(), core.drained.clone()));
 }
 
 /// Waits until the caches hold all that the store has.

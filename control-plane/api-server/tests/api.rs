@@ -22,6 +22,10 @@ mod routes;
 mod scopes;
 #[path = "api/server.rs"]
 mod server;
+#[path = "api/shutdown.rs"]
+mod shutdown;
+#[path = "api/stored.rs"]
+mod stored;
 #[path = "api/webhooks.rs"]
 mod webhooks;
 

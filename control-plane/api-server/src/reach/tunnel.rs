@@ -65,7 +65,7 @@ pub(crate) fn accept(core: &Core, cx: &Context) -> Result<Answer, Status> {
         core.reach.clone(),
         node.to_owned(),
         upgrade,
-        core.stop.clone(),
+        core.drained.clone(),
     ));
     let mut answer = Answer::new(StatusCode::SWITCHING_PROTOCOLS, TEXT, AnswerBody::default());
     answer.headers.clear();

@@ -246,6 +246,20 @@ mod tests {
     }
 
     #[test]
+    fn maps_of_every_size_keep_their_order_and_their_last_duplicate() {
+        for size in 1..3 * GATHERED {
+            let members: String = (0..size)
+                .map(|n| format!(r#""{n}":{{"a":{n}}},"#))
+                .collect();
+            let text = format!(r#"{{"before":1,"map":{{{members}"0":"last"}},"after":2}}"#);
+            let parsed = parse_json(text.as_bytes()).expect("valid");
+            let expect: Value = serde_json::from_str(&text).expect("valid");
+            assert_eq!(parsed.value.to_string(), expect.to_string());
+            assert_eq!(parsed.duplicates, ["map.0"]);
+        }
+    }
+
+    #[test]
     fn tells_a_hundred_duplicates_and_the_beginning_of_their_paths() {
         let long = "k".repeat(100_000);
         let fields: String = (0..1000).map(|n| format!(r#""{n}":1,"{n}":2,"#)).collect();

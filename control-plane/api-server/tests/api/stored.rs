@@ -1,0 +1,103 @@
+//! What is stored survives the readers and writers that look at a part of it.
+
+use api_client::{Client, Informers, ObjectKey, User, Verb};
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::json;
+use tokio::io::AsyncReadExt;
+
+use super::server::start;
+use super::{MAPS, map, pod};
+
+#[tokio::test]
+async fn a_binding_and_an_eviction_keep_the_owners() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let server = start().await;
+    let created = server.post(PODS, &pod("p")).await.expect("create");
+    let owners = &created["metadata"]["managedFields"];
+    assert!(owners.is_array());
+    for (part, body, sign) in [
+        (
+            "binding",
+            json!({"metadata": {"name": "p"}, "target": {"name": "n"}}),
+            "PodScheduled",
+        ),
+        (
+            "eviction",
+            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}}),
+            "DisruptionTarget",
+        ),
+    ] {
+        server
+            .post(&format!("{PODS}/p/{part}"), &body)
+            .await
+            .expect(part);
+        let now = server.get(&format!("{PODS}/p")).await.expect("get");
+        assert!(now["status"].to_string().contains(sign), "{now}");
+        assert_eq!(&now["metadata"]["managedFields"], owners);
+    }
+}
+
+#[tokio::test]
+async fn an_informer_holds_no_owners_and_an_update_from_it_loses_none() {
+    let server = start().await;
+    for name in ["wanted", "other"] {
+        server
+            .post(&format!("{MAPS}?fieldManager=first"), &map(name, "1"))
+            .await
+            .expect("create");
+    }
+    let informers = Informers::new(server.api.backend());
+    let informer = informers.named::<ConfigMap>("wanted");
+    informer.wait_synced().await;
+    assert_eq!(informer.count(), 1);
+    let mut known = ConfigMap::clone(
+        &informer
+            .get(&ObjectKey::new("default", "wanted"))
+            .expect("known"),
+    );
+    assert_eq!(known.metadata.managed_fields, None);
+    known.immutable = Some(true);
+    let client = Client::new(server.api.backend(), User::component("test"));
+    client.update(&known).await.expect("update");
+    let now = server.get(&format!("{MAPS}/wanted")).await.expect("get");
+    let owners = &now["metadata"]["managedFields"];
+    assert_eq!(owners[0]["manager"], "first");
+    assert_eq!(owners[1]["fieldsV1"], json!({"f:immutable": {}}));
+}
+
+#[tokio::test]
+async fn a_key_that_the_json_library_reserves_is_data() {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    const KEY: &str = "$serde_json::private::RawValue";
+    let server = start().await;
+    let client = Client::new(server.api.backend(), User::component("test"));
+    let object = json!({"metadata": {"name": "r"}, "revision": 1, "data": {KEY: "no JSON"}});
+    for (verb, name, media_type, body) in [
+        (Verb::Post, "", "application/json", object),
+        (
+            Verb::Patch,
+            "/r",
+            "application/merge-patch+json",
+            json!({"revision": 2}),
+        ),
+    ] {
+        let path = format!("{REVISIONS}{name}");
+        client
+            .raw(verb, path, media_type, body.to_string().into())
+            .await
+            .expect(media_type);
+    }
+    for accept in [
+        "application/yaml",
+        "application/json;as=Table;v=v1;g=meta.k8s.io",
+    ] {
+        for name in ["", "/r"] {
+            let request = format!(
+                "GET {REVISIONS}{name}?includeObject=Object HTTP/1.0\r\nAccept: {accept}\r\n\r\n"
+            );
+            let (mut answer, mut stream) = server.http(&request).await;
+            stream.read_to_string(&mut answer).await.expect("read");
+            assert!(answer.contains(KEY), "{answer}");
+        }
+    }
+}
