@@ -3,12 +3,14 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
+use api_machinery::ObjectExt;
 use futures::future::{select_ok, try_join_all};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::api::ListParams;
+use kube::api::{ListParams, Request};
 use kube::{Api, Client, ResourceExt};
+use serde_json::Value;
 
 use crate::cli::ClusterArgs;
 use crate::commands::{member, status};
@@ -142,8 +144,14 @@ impl Cluster {
     /// The pods of a node that are meant to keep running.
     pub async fn pods(&self, node: &str) -> Result<Vec<PodState>> {
         let of_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let pods = Api::<Pod>::all(self.client().await?).list(&of_node).await?;
-        Ok(pods.items.iter().filter_map(PodState::of).collect())
+        // Untyped: a reader of the type `Pod` adds most of a megabyte to the binary.
+        let request = Request::new("/api/v1/pods").list(&of_node)?;
+        let pods: Value = self.client().await?.request(request).await?;
+        Ok(pods
+            .list(&["items"])
+            .iter()
+            .filter_map(PodState::of)
+            .collect())
     }
 }
 
@@ -178,22 +186,23 @@ pub struct PodState {
     uid: String,
     name: String,
     is_ready: bool,
-    restarts: i32,
+    restarts: i64,
 }
 
 impl PodState {
-    fn of(pod: &Pod) -> Option<Self> {
-        let goes_on = pod.metadata.deletion_timestamp.is_none()
-            && pod.spec.as_ref()?.restart_policy.as_deref() == Some("Always");
-        let status = pod.status.as_ref().filter(|_| goes_on)?;
-        let containers = status.container_statuses.as_deref().unwrap_or_default();
-        Some(Self {
-            uid: pod.uid()?,
-            name: format!("{}/{}", pod.namespace()?, pod.name_any()),
-            is_ready: !containers.is_empty() && containers.iter().all(|container| container.ready),
+    fn of(pod: &Value) -> Option<Self> {
+        let goes_on = !pod.is_being_deleted() && pod.text(&["spec", "restartPolicy"]) == "Always";
+        let containers = pod.list(&["status", "containerStatuses"]);
+        goes_on.then(|| Self {
+            uid: pod.uid().to_owned(),
+            name: format!("{}/{}", pod.namespace(), pod.name()),
+            is_ready: !containers.is_empty()
+                && containers
+                    .iter()
+                    .all(|container| container.flag(&["ready"])),
             restarts: containers
                 .iter()
-                .map(|container| container.restart_count)
+                .filter_map(|container| container.number(&["restartCount"]))
                 .sum(),
         })
     }

@@ -1,0 +1,34 @@
+//! Has the linker keep one copy of identical functions, if it can: lld and mold can, GNU ld cannot.
+
+use std::env;
+use std::process::Command;
+
+const FOLD: &str = "-Wl,--icf=all";
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    if links_with(FOLD) == Some(true) {
+        println!("cargo::rustc-link-arg-bins={FOLD}");
+    }
+}
+
+/// Whether an empty program links with the argument, by the linker of this build.
+fn links_with(argument: &str) -> Option<bool> {
+    let variable = |name| env::var(name).ok();
+    let folder = variable("OUT_DIR")?;
+    let source = format!("{folder}/empty.rs");
+    std::fs::write(&source, "fn main() {}").ok()?;
+    let linked = Command::new(variable("RUSTC")?)
+        .args([
+            &source,
+            "--out-dir",
+            &folder,
+            "--target",
+            &variable("TARGET")?,
+        ])
+        .args(variable("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
+        .args(variable("CARGO_ENCODED_RUSTFLAGS")?.split_terminator('\x1f'))
+        .arg(format!("-Clink-arg={argument}"))
+        .output();
+    Some(linked.ok()?.status.success())
+}
