@@ -92,6 +92,14 @@ async fn lead(
     let itself = Client::new(backend.clone(), superuser()).fenced(fence.clone());
     let chosen = options.controllers.clone();
     tokio::join!(
+        // First: who starts an informer lends it its parser, and the scheduler's is compiled for speed (docs/adr/0002).
+        scheduler::run(
+            backend.clone(),
+            informers.clone(),
+            scheduler.clone(),
+            fence.clone(),
+            term.clone()
+        ),
         endpoints::keep(itself.clone(), living, term.clone()),
         term.clone()
             .run_until_cancelled_owned(availability.clone().keep(backend.clone(), itself)),
@@ -99,13 +107,6 @@ async fn lead(
             backend.clone(),
             informers.clone(),
             options,
-            fence.clone(),
-            term.clone()
-        ),
-        scheduler::run(
-            backend.clone(),
-            informers.clone(),
-            scheduler.clone(),
             fence.clone(),
             term.clone()
         ),

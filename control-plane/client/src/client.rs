@@ -207,16 +207,21 @@ impl Client {
         subresource: &str,
         body: &Value,
     ) -> Result<Value, Status> {
-        let path = path::<K>(namespace, name, subresource);
-        let answer = self
-            .raw(
-                Verb::Post,
-                path,
-                "application/json",
-                body.to_string().into(),
-            )
-            .await?;
+        let answer = self.post::<K>(namespace, name, subresource, body).await?;
         serde_json::from_slice(&answer).map_err(|e| Status::internal_error(e.to_string()))
+    }
+
+    /// Posts to the collection (without a name) or to a subresource, and does not parse the answer.
+    pub async fn post<K: Kind>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        subresource: &str,
+        body: &impl Serialize,
+    ) -> Result<Bytes, Status> {
+        let path = path::<K>(namespace, name, subresource);
+        self.raw(Verb::Post, path, "application/json", encode::<K, _>(body)?)
+            .await
     }
 
     /// Replaces a subresource such as `finalize` or `approval` with the whole object as its body.

@@ -204,7 +204,9 @@ async fn send(
         type_: Some(identity.event_type.as_str().into()),
         ..Event::default()
     };
-    client.create(Some(&namespace), &event).await?;
+    client
+        .post::<Event>(Some(&namespace), "", "", &event)
+        .await?;
     remembered.insert(
         identity,
         Remembered {

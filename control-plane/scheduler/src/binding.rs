@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api_client::EventType;
-use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
+use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -73,16 +73,23 @@ impl Shared {
 
     async fn write_binding(&self, waiting: Waiting, node: &str) {
         let pod = &waiting.pod;
-        let binding = json!({
-            "apiVersion": "v1",
-            "kind": "Binding",
-            "metadata": {"name": pod.key.name, "namespace": pod.key.namespace, "uid": pod.uid},
-            "target": {"apiVersion": "v1", "kind": "Node", "name": node},
-        });
+        let binding = Binding {
+            metadata: ObjectMeta {
+                name: Some(pod.key.name.clone()),
+                namespace: Some(pod.key.namespace.clone()),
+                uid: Some(pod.uid.clone()),
+                ..ObjectMeta::default()
+            },
+            target: ObjectReference {
+                kind: Some("Node".into()),
+                name: Some(node.to_owned()),
+                ..ObjectReference::default()
+            },
+        };
         let answer = self
             .effects
             .client
-            .create_subresource::<Pod>(pod.key.namespace(), &pod.key.name, "binding", &binding)
+            .post::<Pod>(pod.key.namespace(), &pod.key.name, "binding", &binding)
             .await;
         match answer {
             Ok(_) => {

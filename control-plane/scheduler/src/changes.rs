@@ -121,19 +121,20 @@ impl Shared {
 
     fn pod_placed(&self, old: Option<&Pod>, new: &Arc<Pod>, node: &str) {
         // Most changes of a running pod are of its status. They concern nobody here but where its node changed its size.
-        let requests = pod_requests(new);
-        let before = old.map(pod_requests);
+        let was_there = old.is_some_and(|old| node_of(old).is_some());
+        let before = old.filter(|_| was_there).map(pod_requests);
         let same_labels = old.is_some_and(|old| old.metadata.labels == new.metadata.labels);
         let same = old.is_some_and(|old| {
-            old.spec == new.spec
-                && before.as_ref() == Some(&requests)
+            was_there
+                && old.spec == new.spec
+                && before == Some(pod_requests(new))
                 && old.metadata.deletion_timestamp == new.metadata.deletion_timestamp
         });
         if same && same_labels {
             return self.pod_started(old, new);
         }
-        let was_there = old.is_some_and(|old| node_of(old).is_some());
         let info = Arc::new(PodInfo::new(new.clone()));
+        let is_smaller = before.is_some_and(|before| before.exceeds(&info.requests));
         self.change(|state| {
             state.queue.remove(&info.key);
             state.cluster.nominated.remove(&info.key);
@@ -145,7 +146,6 @@ impl Shared {
             if was_there && !same_labels {
                 wakes = wakes.or(Wakes::POD_LABELS);
             }
-            let is_smaller = before.is_some_and(|before| before.exceeds(&requests));
             if is_smaller || leaves_room(old, Some(node)) {
                 // It made room, as if a pod had gone.
                 wakes = wakes.or(Wakes::POD_GONE);

@@ -120,6 +120,7 @@ fn write(
             let _ = done.send(());
         }
         if !is_behind {
+            #[expect(clippy::disallowed_methods, reason = "a thread of its own")]
             std::thread::sleep(GATHERING);
         }
     }

@@ -1,5 +1,7 @@
 //! `pods/binding`: gives a pod its node, once.
 
+use std::sync::LazyLock;
+
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, Timestamp, aggregate_message,
     format_time,
@@ -21,6 +23,10 @@ const EXPECTED: Expected<'static> = Expected {
     api_version: "v1",
     kind: "Binding",
 };
+
+static DONE: LazyLock<Value> = LazyLock::new(
+    || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
+);
 
 pub(super) async fn run(
     core: &Core,
@@ -66,8 +72,7 @@ async fn assign(
     let binding = attributes.object.unwrap_or_default();
     let change = |pod: &Value| bound(resource, pod, &binding);
     verbs::update_object(core, cx, resource, UpdatePath::Admitted, &change, dry_run).await?;
-    let done = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    render::value(cx, StatusCode::CREATED, &done)
+    render::value(cx, StatusCode::CREATED, &DONE)
 }
 
 /// # Errors

@@ -39,7 +39,7 @@ impl Schemas {
 }
 
 fn compile(definition: &[u8]) -> Box<[Arc<Node>]> {
-    let definition: Value = serde_json::from_slice(definition).unwrap_or_default();
+    let definition = api_machinery::parse_stored(definition).unwrap_or_default();
     let mut compiler = Compiler::default();
     let node = |version: &Value| {
         let schema = version.field(&["schema", "openAPIV3Schema"]);
