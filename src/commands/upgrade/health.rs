@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn only_harm_to_ready_pods_is_a_doubt() {
-        let pod = |(uid, is_ready, restarts): (&str, bool, i32)| {
+        let pod = |(uid, is_ready, restarts): (&str, bool, i64)| {
             [PodState {
                 uid: uid.into(),
                 name: String::new(),
