@@ -2,6 +2,7 @@
 //!
 //! Strategic merge patch needs the schema and lies elsewhere.
 
+mod from_end;
 mod lenient;
 mod limits;
 mod refusal;
@@ -79,7 +80,8 @@ impl JsonPatch {
         let mut patched = object.clone();
         let mut spent = Spent::default();
         for operation in self.0.iter() {
-            let Some(operation) = lenient::strict(&patched, operation) else {
+            let operation = from_end::resolved(&patched, operation);
+            let Some(operation) = lenient::strict(&patched, &operation) else {
                 continue;
             };
             spent
