@@ -151,23 +151,20 @@ pub async fn carry_cluster_dns(address: IpAddr) -> Result<(), NetworkError> {
     }
 }
 
-/// Puts the node's rules back whenever somebody flushes the ruleset, until `shutdown`.
+/// Puts the node's rules back whenever somebody deletes them, until `shutdown`. A firewall that is installed later gets them, too.
 pub async fn keep_rules(
     config: NetworkConfig,
     shutdown: CancellationToken,
 ) -> Result<(), NetworkError> {
     let plan = bridge::Plan::new(&config)?;
-    let mut watch = TableWatch::new().map_err(|source| NetworkError::File {
-        action: "cannot open",
-        path: "netlink socket".into(),
-        source,
-    })?;
+    let (mut table, mut jumps) = (TableWatch::new()?, iptables::RuleWatch::new());
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
-            () = watch.gone(rules::WATCHED_TABLE) => {}
+            () = table.gone(rules::WATCHED_TABLE) => {}
+            () = jumps.gone(&firewall::JUMPS) => {}
         }
-        tracing::warn!("the pod network's rules were deleted; putting them back");
+        tracing::warn!("rules of the pod network are missing; putting them back");
         rules::apply(&plan).await?;
         firewall::admit(&plan).await;
     }

@@ -8,7 +8,7 @@ use super::bridge::Plan;
 use super::iptables::{self, Place};
 
 /// From the host's chains to ours: table, chain, rule.
-const JUMPS: [[&str; 3]; 2] = [
+pub(super) const JUMPS: [[&str; 3]; 2] = [
     [
         "filter",
         "FORWARD",

@@ -4,8 +4,10 @@
 
 use std::ffi::OsStr;
 use std::process::{Output, Stdio};
+use std::time::Duration;
 
 use tokio::process::Command;
+use tokio::time::{Interval, interval};
 
 use super::NetworkError;
 use super::program::{complaint, feed};
@@ -13,6 +15,8 @@ use crate::containerd::find_program;
 
 /// How long others may hold the lock of the tables, in seconds.
 const WAIT: &str = "--wait=5";
+/// How often somebody looks whether rules are still there: iptables tells nobody.
+pub(crate) const LOOK_PERIOD: Duration = Duration::from_secs(30);
 
 /// Whether iptables is installed.
 pub(crate) fn is_installed() -> bool {
@@ -74,8 +78,29 @@ async fn change(verb: &str, [table, chain, rule]: [&str; 3]) -> Result<Output, N
 }
 
 /// Whether a chain of others has a rule, given as table, chain and rule.
-pub(crate) async fn has(rule: [&str; 3]) -> Result<bool, NetworkError> {
+async fn has(rule: [&str; 3]) -> Result<bool, NetworkError> {
     Ok(change("-C", rule).await?.status.success())
+}
+
+/// Notices when somebody else deletes rules. A wait that is given up and begun anew does not put the next look off.
+pub(crate) struct RuleWatch(Interval);
+
+impl RuleWatch {
+    pub(crate) fn new() -> RuleWatch {
+        RuleWatch(interval(LOOK_PERIOD))
+    }
+
+    /// Waits until iptables is installed and lacks one of the rules.
+    pub(crate) async fn gone(&mut self, rules: &[[&str; 3]]) {
+        loop {
+            self.0.tick().await;
+            for rule in rules {
+                if matches!(has(*rule).await, Ok(false)) {
+                    return;
+                }
+            }
+        }
+    }
 }
 
 /// Puts a rule into a chain of others, unless it is there.

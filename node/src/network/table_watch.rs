@@ -5,7 +5,7 @@
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 
 use super::conntrack::{find, messages};
-use super::nft;
+use super::{NetworkError, nft};
 
 /// `NETLINK_NETFILTER`
 const NETLINK_NETFILTER: isize = 12;
@@ -22,7 +22,15 @@ pub(crate) struct TableWatch {
 }
 
 impl TableWatch {
-    pub(crate) fn new() -> std::io::Result<TableWatch> {
+    pub(crate) fn new() -> Result<TableWatch, NetworkError> {
+        Self::open().map_err(|source| NetworkError::File {
+            action: "cannot open",
+            path: "netlink socket".into(),
+            source,
+        })
+    }
+
+    fn open() -> std::io::Result<TableWatch> {
         let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
         socket.socket_mut().bind_auto()?;
         socket.socket_mut().add_membership(NFNLGRP_NFTABLES)?;

@@ -2,21 +2,14 @@
 //!
 //! It must not decide what the rules are.
 
-use std::time::Duration;
-
-use tokio::time::{Interval, interval};
-
 use super::iptables::{self, JUMPS, OURS, text::Tables};
 use super::nftables::text::{Ruleset, difference, full};
 use super::nftables::{self, TABLE};
 use super::plan::Plan;
 use super::{ProxyConfig, ProxyError};
 use crate::config::ProxyMode;
-use crate::network::iptables::{Place, ensure, has, is_installed, remove, restore, save};
+use crate::network::iptables::{Place, RuleWatch, ensure, is_installed, remove, restore, save};
 use crate::network::{NetworkError, TableWatch, apply_nft};
-
-/// How often somebody looks whether the rules are still there: iptables tells nobody.
-const LOOK_PERIOD: Duration = Duration::from_secs(30);
 
 /// All rules, as the kind of firewall has them.
 #[derive(Debug, PartialEq, Eq)]
@@ -116,39 +109,23 @@ async fn remove_nftables() {
 /// Notices when somebody else deletes the rules, as firewall services do when they are restarted.
 pub(super) enum Watch {
     Nftables(TableWatch),
-    /// When to look again: changes of Services do not put it off.
-    Iptables(Interval),
+    Iptables(RuleWatch),
 }
 
 impl Watch {
     pub(super) fn new(mode: ProxyMode) -> Result<Watch, ProxyError> {
         Ok(match mode {
-            ProxyMode::Iptables => Watch::Iptables(interval(LOOK_PERIOD)),
-            ProxyMode::Nftables => {
-                let watch = TableWatch::new().map_err(|source| NetworkError::File {
-                    action: "cannot open",
-                    path: "netlink socket".into(),
-                    source,
-                })?;
-                Watch::Nftables(watch)
-            }
+            ProxyMode::Iptables => Watch::Iptables(RuleWatch::new()),
+            ProxyMode::Nftables => Watch::Nftables(TableWatch::new()?),
         })
     }
 
     /// Waits until they are gone.
     pub(super) async fn lost(&mut self) {
-        let looks = match self {
-            Watch::Nftables(tables) => return tables.gone(TABLE).await,
-            Watch::Iptables(looks) => looks,
-        };
-        loop {
-            looks.tick().await;
+        match self {
+            Watch::Nftables(tables) => tables.gone(TABLE).await,
             // One jump of each table stands for all of it.
-            for jump in [JUMPS[0], JUMPS[3]] {
-                if matches!(has(jump).await, Ok(false)) {
-                    return;
-                }
-            }
+            Watch::Iptables(rules) => rules.gone(&[JUMPS[0], JUMPS[3]]).await,
         }
     }
 }

@@ -21,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// A node with three pods on its bridge and a neighbour outside.
 struct Bed {
     mode: ProxyMode,
+    network: NetworkConfig,
     node: Arc<Namespace>,
     pods: Vec<Namespace>,
     outside: Namespace,
@@ -56,11 +57,10 @@ impl Bed {
             mtu: None,
         };
         // Twice: it may be repeated.
-        let again = network.clone();
-        node.block_on(|| async move { network::configure(&network).await })
-            .expect("network");
-        node.block_on(|| async move { network::configure(&again).await })
-            .expect("the same network");
+        for network in [network.clone(), network.clone()] {
+            node.block_on(|| async move { network::configure(&network).await })
+                .expect("network");
+        }
         node.run(move || {
             let setting = "/proc/sys/net/bridge/bridge-nf-call-iptables";
             if std::path::Path::new(setting).exists() {
@@ -70,6 +70,7 @@ impl Bed {
         let pods = (0..3).map(|i| pod(&node, i)).collect();
         Bed {
             mode,
+            network,
             node,
             pods,
             outside,
@@ -495,6 +496,38 @@ fn a_firewall_that_drops_lets_pods_through() {
             assert_eq!(ask(from, to).expect(to).0, 1, "{to}");
         }
     });
+}
+
+/// After `iptables -F`, or a restart of ufw.
+#[test]
+fn what_lets_pods_through_a_firewall_comes_back() {
+    if let Some(reason) = missing(&["nft", "ip", "iptables"]) {
+        eprintln!("skipped: {reason}");
+        return;
+    }
+    let bed = Bed::new(ProxyMode::Nftables, false);
+    let config = bed.network.clone();
+    bed.node.block_on(|| async {
+        let stop = tokio_util::sync::CancellationToken::new();
+        let keeper = tokio::spawn(network::keep_rules(config, stop.clone()));
+        let jumps = || async {
+            let saved = network::iptables::save().await.expect("iptables-save");
+            saved.matches("-j XEBEC-").count()
+        };
+        for chain in ["FORWARD", "INPUT"] {
+            assert_eq!(jumps().await, 2);
+            let flush = format!("*filter\n:{chain} DROP [0:0]\n-F {chain}\nCOMMIT\n");
+            network::iptables::restore(&flush).await.expect("flushed");
+            tokio::time::pause();
+            tokio::time::advance(network::iptables::LOOK_PERIOD).await;
+            tokio::time::resume();
+            let back = async { while jumps().await < 2 {} };
+            tokio::time::timeout(PATIENCE, back).await.expect(chain);
+        }
+        stop.cancel();
+        keeper.await.expect("no panic").expect("no error");
+    });
+    assert_eq!(ask(&bed.pods[0], "10.42.0.3:8080").expect("reached").0, 1);
 }
 
 #[test]

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::config::AgentConfig;
 use crate::connections;
-use crate::cri::Cri;
 use crate::dns::{self, DnsConfig};
 use crate::network::{self, NetworkConfig, Protocol};
 use crate::proxy::{self, Health, HostPort, ProxyConfig, Surroundings};
@@ -30,11 +29,19 @@ pub(super) async fn follow(shared: Arc<Shared>, own_runtime: bool, stop: Cancell
     });
     let mut node = shared.own_node.clone();
     let mut configured = String::new();
+    let mut keeper = None;
     loop {
         let wanted = node.borrow_and_update().pod_cidr.clone();
         let mut failed = false;
         if let Some(pod_cidr) = wanted.filter(|cidr| *cidr != configured) {
-            match configure_network(config, &shared.cri, &pod_cidr, own_runtime, &stop).await {
+            let done = async {
+                // Whoever keeps the former rules would put them back.
+                drop(keeper.take());
+                keeper = configure_network(config, &pod_cidr, own_runtime, &stop).await?;
+                let told = shared.cri.update_pod_cidr(&pod_cidr).await;
+                told.map_err(|e| e.message().to_string())
+            };
+            match done.await {
                 Ok(()) => configured = pod_cidr,
                 Err(error) => {
                     tracing::error!(error, pod_cidr, "cannot set up the pod network");
@@ -50,40 +57,38 @@ pub(super) async fn follow(shared: Arc<Shared>, own_runtime: bool, stop: Cancell
     }
 }
 
+/// The rules that it sets are kept until the answer is dropped.
 async fn configure_network(
     config: &AgentConfig,
-    cri: &Cri,
     pod_cidr: &str,
     own_runtime: bool,
     stop: &CancellationToken,
-) -> Result<(), String> {
+) -> Result<Option<DropGuard>, String> {
     let cluster_dns = config.cluster_dns.unwrap_or(IpAddr::from([0, 0, 0, 0]));
     if !own_runtime {
         let carried = network::carry_cluster_dns(cluster_dns).await;
-        carried.map_err(|e| e.to_string())?;
-    } else {
-        let parse = |text: &str| text.parse().map_err(|_| format!("{text:?} is no CIDR"));
-        let network = NetworkConfig {
-            agent_dir: config.data_dir.clone(),
-            pod_cidr: parse(pod_cidr)?,
-            cluster_cidr: parse(&config.cluster_cidr)?,
-            service_cidr: parse(&config.service_cidr)?,
-            cluster_dns,
-            mtu: None,
-        };
-        network::configure(&network)
-            .await
-            .map_err(|e| e.to_string())?;
-        let stop = stop.clone();
-        tokio::spawn(async move {
-            if let Err(error) = network::keep_rules(network, stop).await {
-                tracing::error!(%error, "the pod network's rules are no longer watched");
-            }
-        });
+        return carried.map(|()| None).map_err(|e| e.to_string());
     }
-    cri.update_pod_cidr(pod_cidr)
+    let parse = |text: &str| text.parse().map_err(|_| format!("{text:?} is no CIDR"));
+    let network = NetworkConfig {
+        agent_dir: config.data_dir.clone(),
+        pod_cidr: parse(pod_cidr)?,
+        cluster_cidr: parse(&config.cluster_cidr)?,
+        service_cidr: parse(&config.service_cidr)?,
+        cluster_dns,
+        mtu: None,
+    };
+    network::configure(&network)
         .await
-        .map_err(|e| e.message().to_string())
+        .map_err(|e| e.to_string())?;
+    let stop = stop.child_token();
+    let keeper = stop.clone().drop_guard();
+    tokio::spawn(async move {
+        if let Err(error) = network::keep_rules(network, stop).await {
+            tracing::error!(%error, "the pod network's rules are no longer watched");
+        }
+    });
+    Ok(Some(keeper))
 }
 
 /// Starts the service proxy and the cluster DNS.
