@@ -65,7 +65,7 @@ pub struct ApiArgs {
     pub keep_definitions: bool,
 }
 
-const PARTS: [&str; 13] = [
+const PARTS: [&str; 14] = [
     "create",
     "get",
     "update",
@@ -73,6 +73,7 @@ const PARTS: [&str; 13] = [
     "list",
     "protobuf",
     "delete",
+    "bare-list",
     "watch",
     "webhook",
     "policy",
@@ -92,6 +93,7 @@ pub struct Setting {
 
 pub const NAMESPACE: &str = "bench";
 pub const MAPS: &str = "/api/v1/namespaces/bench/configmaps";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// A kind of objects to measure with.
 #[derive(Clone, Copy)]
@@ -139,6 +141,9 @@ pub async fn measure(config: Kubeconfig, args: ApiArgs) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     if PARTS[..VERBS].iter().any(|part| setting.wants(part)) {
         rows = verbs(&setting).await?;
+    }
+    if setting.wants("bare-list") {
+        rows.push(bare_list(&setting).await?);
     }
     if setting.wants("watch") {
         rows.push(watch::run(&setting, "watch", CONFIG_MAPS).await?);
@@ -256,14 +261,9 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
     );
     let patch = move |c: Connection, n: usize| async move {
         let body = Bytes::from_static(br#"{"data":{"marker":"2"}}"#);
-        c.call(
-            Method::PATCH,
-            &path(n),
-            "application/merge-patch+json",
-            body,
-        )
-        .await
-        .map(drop)
+        c.call(Method::PATCH, &path(n), MERGE_PATCH, body)
+            .await
+            .map(drop)
     };
     rows.push(
         setting
@@ -271,7 +271,7 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
             .await?,
     );
     if setting.wants("list") {
-        rows.push(list(setting).await?);
+        rows.push(list(setting, "list", (13.0, 95.0)).await?);
     }
     let mut others = Vec::new();
     if setting.wants("protobuf") {
@@ -292,12 +292,31 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Lists of what `create` left, in the size that they have (10,000 objects are 10 MB upstream, managed fields included).
-async fn list(setting: &Setting) -> Result<Row> {
-    let size = setting.connections[0].get(MAPS).await?.len();
-    println!("list: {:.1} MB each", size as f64 / 1e6);
-    let operation = |c: Connection, _| async move { c.get(MAPS).await.map(drop) };
-    setting.measure("list", 100, (13.0, 95.0), operation).await
+/// Lists of the ConfigMaps that are there, in the size that they have (10,000 are 10 MB upstream, managed fields included).
+async fn list(setting: &Setting, name: &'static str, reference: (f64, f64)) -> Result<Row> {
+    let size = setting.connections[0].length(MAPS).await?;
+    println!("{name}: {:.1} MB each", size as f64 / 1e6);
+    let operation = |c: Connection, _| async move { c.length(MAPS).await.map(drop) };
+    setting.measure(name, 100, reference, operation).await
+}
+
+/// Lists of objects without managed fields: the same bytes from every server, whether it keeps such fields or not.
+async fn bare_list(setting: &Setting) -> Result<Row> {
+    let count = setting.args.operations;
+    let make = |c: Connection, n: usize| async move {
+        let name = format!("b{n}");
+        c.post(MAPS, config_map(&name, 0).to_string().into())
+            .await?;
+        let forget = Bytes::from_static(br#"{"metadata":{"managedFields":[{}]}}"#);
+        let path = format!("{MAPS}/{name}");
+        c.call(Method::PATCH, &path, MERGE_PATCH, forget)
+            .await
+            .map(drop)
+    };
+    run_all(&setting.connections, setting.args.workers, count, make).await?;
+    let row = list(setting, "bare-list", (0.0, 0.0)).await?;
+    delete_all(setting, MAPS, count).await?;
+    Ok(row)
 }
 
 /// Deletes everything that was made, in the background of nothing: the next run begins clean.

@@ -86,18 +86,40 @@ impl Connection {
         Ok(sender.send_request(request.body(Full::new(body))?).await?)
     }
 
-    /// Sends and reads all of it; anything but success is an error.
-    pub async fn call(&self, method: Method, path: &str, kind: &str, body: Bytes) -> Result<Bytes> {
+    /// Sends a request; anything but success is an error.
+    async fn succeed(
+        &self,
+        method: Method,
+        path: &str,
+        kind: &str,
+        body: Bytes,
+    ) -> Result<Incoming> {
         let response = self.send(method.clone(), path, kind, body).await?;
         let status = response.status();
-        let body = response.into_body().collect().await?.to_bytes();
         if !status.is_success() {
+            let body = response.into_body().collect().await?.to_bytes();
             bail!(
                 "{method} {path}: {status}: {}",
                 String::from_utf8_lossy(&body[..body.len().min(300)])
             );
         }
-        Ok(body)
+        Ok(response.into_body())
+    }
+
+    /// Sends and reads all of it; anything but success is an error.
+    pub async fn call(&self, method: Method, path: &str, kind: &str, body: Bytes) -> Result<Bytes> {
+        let answer = self.succeed(method, path, kind, body).await?;
+        Ok(answer.collect().await?.to_bytes())
+    }
+
+    /// Reads an answer to its end and keeps none of it: to gather many long lists costs more than to serve them.
+    pub async fn length(&self, path: &str) -> Result<usize> {
+        let mut answer = self.succeed(Method::GET, path, "", Bytes::new()).await?;
+        let mut length = 0;
+        while let Some(frame) = answer.frame().await {
+            length += frame?.data_ref().map_or(0, Bytes::len);
+        }
+        Ok(length)
     }
 
     pub async fn get(&self, path: &str) -> Result<Bytes> {

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::{Setting, delete_all};
@@ -69,6 +70,29 @@ pub async fn run(setting: &Setting) -> Result<Row> {
     })
 }
 
+/// What is read of an event. To build all of it would take the client a tenth of the machine.
+#[derive(Deserialize)]
+struct Event {
+    object: Pod,
+}
+
+#[derive(Deserialize)]
+struct Pod {
+    metadata: Metadata,
+    spec: Spec,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Spec {
+    #[serde(rename = "nodeName")]
+    node_name: Option<String>,
+}
+
 /// Reads the watch until so many different pods have a node.
 async fn count_bound(
     mut response: hyper::Response<hyper::body::Incoming>,
@@ -81,13 +105,16 @@ async fn count_bound(
             continue;
         };
         buffer.extend_from_slice(&data);
-        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = buffer.drain(..=end).collect();
-            let event: Value = serde_json::from_slice(&line)?;
-            if event["object"]["spec"]["nodeName"].is_string() {
-                bound.insert(event["object"]["metadata"]["name"].to_string());
+        let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else {
+            continue;
+        };
+        for event in serde_json::Deserializer::from_slice(&buffer[..end]).into_iter() {
+            let Event { object: pod } = event.context("the watch tells of no pod")?;
+            if pod.spec.node_name.is_some() {
+                bound.insert(pod.metadata.name);
             }
         }
+        buffer.drain(..=end);
         if bound.len() >= pods {
             return Ok(());
         }
