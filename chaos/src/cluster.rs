@@ -139,9 +139,13 @@ impl Cluster {
 
     /// Stops the member or agent on a host, and starts it with the newer program or the older one. Answers its name.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
+        let stop_limit = match self.members.get(host) {
+            Some(master) => stop_limit(self.program(master)).await?,
+            None => STOP_LIMIT,
+        };
         let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
         let member = member.context("no such host")?;
-        member.stop().await?;
+        member.stop(stop_limit).await?;
         member.upgraded = newer;
         let name = member.name.clone();
         if let Some(agent) = host.checked_sub(self.members.len()) {
@@ -230,6 +234,19 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// How long a program may take to end on SIGTERM.
+const STOP_LIMIT: Duration = Duration::from_secs(20);
+
+/// The same for a member. `xebec upgrade` gives a master of 0.1 a second: it then only keeps requests waiting.
+async fn stop_limit(program: &Path) -> Result<Duration> {
+    let mut command = tokio::process::Command::new(program);
+    let version = command.arg("--version").output().await?.stdout;
+    Ok(match version.starts_with(b"xebec 0.1.") {
+        true => Duration::from_secs(1),
+        false => STOP_LIMIT,
+    })
 }
 
 impl std::ops::Drop for Cluster {

@@ -10,9 +10,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
-/// How long it may take to end on SIGTERM.
-const STOP_LIMIT: Duration = Duration::from_secs(20);
-
 /// What a member is started with.
 pub struct Member {
     /// Its name, new each time that it is added again.
@@ -97,11 +94,11 @@ impl Member {
         Ok(())
     }
 
-    /// As a service manager stops it.
-    pub async fn stop(&mut self) -> Result<()> {
+    /// As a service manager stops it: SIGTERM, and SIGKILL after `limit`.
+    pub async fn stop(&mut self, limit: Duration) -> Result<()> {
         self.signal(Signal::SIGTERM)?;
         if let Some(process) = &mut self.process {
-            let _ = tokio::time::timeout(STOP_LIMIT, process.wait()).await;
+            let _ = tokio::time::timeout(limit, process.wait()).await;
         }
         self.kill().await
     }

@@ -9,7 +9,18 @@ property() { systemctl show --value --property "$1" "$unit"; }
 describe() { version=$("$1" --version) && echo "$(sha256sum <"$1" | cut -d ' ' -f 1) ${version#xebec }"; }
 # Whole or not at all, also if power fails.
 put() { install -m 755 "$1" "$2.part" && sync "$2.part" && mv "$2.part" "$2"; }
-restart() { systemctl daemon-reload && systemctl restart --no-block "$unit"; }
+restart() {
+    version=$("$process/exe" --version 2>/dev/null) || version=
+    systemctl daemon-reload
+    systemctl restart --no-block "$unit"
+    # A master of 0.1 hands its leadership over at once, and then keeps requests waiting for 3 s. Killed, it sends them to the others.
+    case "$unit $version" in
+    "xebec-server xebec 0.1."*)
+        sleep 1
+        [ "/proc/$(property MainPID)" != "$process" ] || kill -KILL "${process#/proc/}" || true
+        ;;
+    esac
+}
 
 program=$(property ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')
 [ -n "$program" ] || fail "there is no service $unit"
