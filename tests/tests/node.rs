@@ -1,7 +1,9 @@
 //! The whole road: real containers behind a Service, driven by the real kubectl. Needs root.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -26,6 +28,18 @@ fn example(kubectl: &Kubectl) -> Result<()> {
     eventually("the replication controller's pod is ready", ROLLOUT, || {
         let ready = kubectl.run("get rc hello-rc -o jsonpath={.status.readyReplicas}")?;
         ensure!(ready == "1", "{ready}");
+        Ok(())
+    })?;
+    // The node's rules follow a pod's readiness a moment later.
+    let service = service_address(kubectl)?;
+    let mut answered_by = BTreeSet::new();
+    eventually("all three endpoints answer", ROLLOUT, || {
+        for _ in 0..20 {
+            let answer = http_get(service)?;
+            let (_, name) = answer.rsplit_once(" from ").context("greeting")?;
+            answered_by.insert(name.trim().to_owned());
+        }
+        ensure!(answered_by.len() == 3, "{answered_by:?}");
         Ok(())
     })
 }
@@ -59,17 +73,6 @@ fn the_example_runs_and_its_service_answers() -> Result<()> {
     let nodes = kubectl.run("get nodes")?;
     ensure!(nodes.contains("node-1   Ready"), "{nodes}");
     example(&kubectl)?;
-    let service = service_address(&kubectl)?;
-    let mut answered_by = std::collections::BTreeSet::new();
-    for _ in 0..60 {
-        let answer = http_get(service)?;
-        let (_, name) = answer.rsplit_once(" from ").context("greeting")?;
-        answered_by.insert(name.trim().to_owned());
-    }
-    ensure!(
-        answered_by.len() == 3,
-        "all three endpoints answer: {answered_by:?}"
-    );
     let ip = kubectl.run("get node node-1 -o jsonpath={.status.addresses[0].address}")?;
     http_get(SocketAddr::new(ip.parse()?, 30080)).context("NodePort")?;
     let pod = kubectl.run("get pods -l app=hello-rc -o jsonpath={.items[0].metadata.name}")?;
@@ -78,6 +81,7 @@ fn the_example_runs_and_its_service_answers() -> Result<()> {
     ))?;
     ensure!(by_name.contains("Hello from Xebec"), "{by_name}");
     look_inside(&kubectl, &pod)?;
+    slow_readers_get_everything(&kubectl, &pod)?;
     let once = "get pods -l job-name=hello-once -o jsonpath={.items[0].metadata.name}";
     let older = older_clients(&cluster, &pod, kubectl.run(once)?);
     let runtime = tokio::runtime::Runtime::new()?;
@@ -122,6 +126,29 @@ fn look_inside(kubectl: &Kubectl, pod: &str) -> Result<()> {
     let described = kubectl.run(&format!("describe pod {pod}"))?;
     for part in ["Scheduled", "Started", "QoS Class:"] {
         ensure!(described.contains(part), "{part} in\n{described}");
+    }
+    Ok(())
+}
+
+/// The command ends while its output is still on the way, and kubectl sends a ping after that.
+fn slow_readers_get_everything(kubectl: &Kubectl, pod: &str) -> Result<()> {
+    let start = |(websockets, bytes): (&str, usize)| {
+        let mut command = kubectl.command(&format!("exec {pod} -- head -c {bytes} /dev/zero"));
+        command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets);
+        let running = command.stdout(Stdio::piped()).spawn()?;
+        anyhow::Ok((running, bytes))
+    };
+    let readers = [("true", 1 << 20), ("true", 5 << 20), ("false", 1 << 19)].map(start);
+    // kubectl pings every five seconds.
+    std::thread::park_timeout(Duration::from_secs(11));
+    for reader in readers {
+        let (running, bytes) = reader?;
+        let ended = running.wait_with_output()?;
+        let (status, read) = (ended.status, ended.stdout.len());
+        ensure!(
+            status.success() && read == bytes,
+            "{read} of {bytes} bytes, {status}"
+        );
     }
     Ok(())
 }

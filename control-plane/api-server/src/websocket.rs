@@ -153,8 +153,10 @@ async fn carry(socket: WebSocket, mut pieces: ByteStream, messages: Messages) {
             },
         }
     }
+    drop(pieces);
     // Says goodbye, or answers the client's.
     let _ = client.close().await;
+    relay::linger(received).await;
 }
 
 #[cfg(test)]

@@ -262,10 +262,10 @@ impl Session {
             streams: self.streams,
             protocol,
         };
-        let (mut client, messages) = socket.split();
+        let (mut client, mut messages) = socket.split();
         let (pings, pinged) = mpsc::channel(PINGS_LIMIT);
         let result = tokio::select! {
-            result = relay.to_runtime(messages, self.writer, pinged) => result,
+            result = relay.to_runtime(&mut messages, self.writer, pinged) => result,
             result = relay.to_client(self.reader, &mut client, pings) => result,
         };
         // Clients take any code but this, even none, for a failure.
@@ -282,6 +282,7 @@ impl Session {
             reason: reason.into(),
         };
         let _ = client.send(Message::Close(Some(close))).await;
+        relay::linger(messages).await;
         result
     }
 }
@@ -297,7 +298,7 @@ struct Relay {
 impl Relay {
     async fn to_runtime(
         &self,
-        mut messages: SplitStream<WebSocket>,
+        messages: &mut SplitStream<WebSocket>,
         mut writer: OwnedWriteHalf,
         mut pinged: mpsc::Receiver<Vec<u8>>,
     ) -> std::io::Result<()> {

@@ -76,7 +76,7 @@ pub(super) async fn carry(
     protocol: &'static Protocol,
 ) -> io::Result<()> {
     let (reader, mut writer) = runtime.into_split();
-    let (mut client, messages) = socket.split();
+    let (mut client, mut messages) = socket.split();
     open(&mut writer, ports).await?;
     for (index, port) in ports.iter().enumerate() {
         let (data, errors) = channels(index);
@@ -86,15 +86,16 @@ pub(super) async fn carry(
         }
     }
     let result = tokio::select! {
-        result = to_pod(messages, writer, ports.len(), protocol) => result,
+        result = to_pod(&mut messages, writer, ports.len(), protocol) => result,
         result = to_client(reader, &mut client, ports.len(), protocol) => result,
     };
     let _ = client.send(normal_close()).await;
+    relay::linger(messages).await;
     result
 }
 
 async fn to_pod(
-    mut messages: SplitStream<WebSocket>,
+    messages: &mut SplitStream<WebSocket>,
     mut writer: OwnedWriteHalf,
     ports: usize,
     protocol: &Protocol,

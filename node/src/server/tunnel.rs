@@ -48,13 +48,9 @@ pub(super) async fn raw(url: &str, mut request: Request, place: OwnedSemaphorePe
         Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
     let client = hyper::upgrade::on(&mut request);
-    let mut runtime = upgraded.stream;
     tokio::spawn(async move {
         let Ok(client) = client.await else { return };
-        let copied = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut runtime).await;
-        if let Err(error) = copied {
-            tracing::debug!(%error, "a stream ended");
-        }
+        relay::join(TokioIo::new(client), upgraded.stream).await;
         drop(place);
     });
     let mut response = refuse(StatusCode::SWITCHING_PROTOCOLS, String::new());
@@ -175,7 +171,8 @@ async fn carry(socket: WebSocket, runtime: TcpStream) -> Result<(), axum::Error>
     let to_pod = async {
         while let Some(message) = messages.next().await {
             match message? {
-                Message::Binary(data) => writer.write_all(&data).await.map_err(axum::Error::new)?,
+                // If the runtime takes no more, what it said last is still on its way to the client.
+                Message::Binary(data) => drop(writer.write_all(&data).await),
                 Message::Close(_) => break,
                 _ => {}
             }
@@ -187,16 +184,20 @@ async fn carry(socket: WebSocket, runtime: TcpStream) -> Result<(), axum::Error>
         loop {
             let count = reader.read(&mut chunk).await.map_err(axum::Error::new)?;
             if count == 0 {
-                return client.send(normal_close()).await;
+                return Ok(());
             }
             let data = bytes::Bytes::copy_from_slice(&chunk[..count]);
             client.send(Message::Binary(data)).await?;
         }
     };
-    tokio::select! {
+    let result = tokio::select! {
         result = to_pod => result,
         result = to_client => result,
-    }
+    };
+    drop((reader, writer));
+    let _ = client.send(normal_close()).await;
+    relay::linger(messages).await;
+    result
 }
 
 pub(super) fn normal_close() -> Message {

@@ -37,8 +37,6 @@ const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
 /// Bytes of one stream that wait to be sent.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
-/// Bytes that are copied at a time.
-const COPY_BYTES: usize = 32 << 10;
 
 /// Does what the master asks until the tunnel ends.
 pub(super) async fn carry(tunnel: Upgraded, shared: Arc<Shared>, stop: CancellationToken) {
@@ -100,7 +98,7 @@ async fn answer(
             format!("the node carries {STREAMS_LIMIT} connections for this server already");
         return refuse(StatusCode::SERVICE_UNAVAILABLE, message);
     };
-    let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+    let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(StatusCode::BAD_GATEWAY, words(&error)),
         Err(_) => return refuse(StatusCode::GATEWAY_TIMEOUT, "i/o timeout"),
@@ -108,18 +106,8 @@ async fn answer(
     let _ = stream.set_nodelay(true);
     tokio::spawn(async move {
         let _place = place;
-        let Ok(upgraded) = hyper::upgrade::on(&mut request).await else {
-            return;
-        };
-        let mut master = TokioIo::new(upgraded);
-        let copied = tokio::io::copy_bidirectional_with_sizes(
-            &mut master,
-            &mut stream,
-            COPY_BYTES,
-            COPY_BYTES,
-        );
-        if let Err(error) = copied.await {
-            tracing::debug!(%address, %error, "a tunnelled connection ended");
+        if let Ok(master) = hyper::upgrade::on(&mut request).await {
+            relay::join(TokioIo::new(master), stream).await;
         }
     });
     Response::new(Full::default())

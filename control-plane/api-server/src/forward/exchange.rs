@@ -90,15 +90,8 @@ pub(crate) fn passed_on(response: Response<Incoming>) -> Answer {
 
 /// Copies both ways until both sides are done.
 async fn join(client: OnUpgrade, backend: OnUpgrade) {
-    let (client, backend) = match tokio::try_join!(client, backend) {
-        Ok(both) => both,
-        Err(error) => {
-            tracing::debug!(%error, "an upgrade did not come about");
-            return;
-        }
-    };
-    let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-    if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut backend).await {
-        tracing::debug!(%error, "a forwarded upgrade ended");
+    match tokio::try_join!(client, backend) {
+        Ok((client, backend)) => relay::join(TokioIo::new(client), TokioIo::new(backend)).await,
+        Err(error) => tracing::debug!(%error, "an upgrade did not come about"),
     }
 }

@@ -1,0 +1,126 @@
+//! Joins and ends connections without losing their last bytes.
+//!
+//! A closed socket answers whatever still arrives, even a ping, with a reset, and forgets what it has not sent yet. So a connection
+//! is read until its peer ends it. Must not know what the bytes mean.
+
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// How long a slow peer has for the last bytes. kubectl gives up by itself after a minute without an answer to its pings.
+const LINGER: Duration = Duration::from_secs(60);
+/// Bytes that are carried at a time.
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// Carries bytes both ways until both sides have ended. If one side breaks, the other still gets all that it had sent.
+pub async fn join(a: impl AsyncRead + AsyncWrite, b: impl AsyncRead + AsyncWrite) {
+    let ((from_a, to_a), (from_b, to_b)) = (split(a), split(b));
+    let broke = Notify::new();
+    let both = async { tokio::join!(carry(from_a, to_b, &broke), carry(from_b, to_a, &broke)) };
+    let patience = async {
+        broke.notified().await;
+        sleep(LINGER).await;
+    };
+    tokio::select! {
+        _ = both => {}
+        () = patience => {}
+    }
+}
+
+/// Reads to the end, also when nothing can be delivered any more.
+async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, broke: &Notify) {
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+    let tell = |error: &std::io::Error| {
+        tracing::debug!(%error, "one side of a joined connection broke");
+        broke.notify_one();
+    };
+    let mut delivers = true;
+    while let Ok(1..) = from.read_buf(&mut chunk).await.inspect_err(tell) {
+        if delivers {
+            let sent = async { to.write_all(&chunk).await.and(to.flush().await) };
+            delivers = sent.await.inspect_err(tell).is_ok();
+        }
+        chunk.clear();
+    }
+    let _ = to.shutdown().await.inspect_err(tell);
+}
+
+/// After the last message to a peer: throws its messages away until it has ended, too.
+pub async fn linger(messages: impl Stream) {
+    let _ = timeout(LINGER, messages.count()).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use futures::stream;
+    use tokio::io::{BufWriter, duplex, repeat, sink};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    async fn connection() -> io::Result<(TcpStream, TcpStream)> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let socket = TcpSocket::new_v4()?;
+        socket.set_recv_buffer_size(4 << 10)?;
+        let near = socket.connect(listener.local_addr()?).await?;
+        Ok((near, listener.accept().await?.0))
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_that_keeps_talking_gets_the_last_bytes() -> io::Result<()> {
+        for bytes in [1, 5_000, 100_000, 300_000] {
+            let (mut client, near) = connection().await?;
+            let (far, mut server) = duplex(bytes);
+            server.write_all(&vec![7; bytes]).await?;
+            drop(server);
+            // With a buffer of its own, as TLS has.
+            let joined = tokio::spawn(join(BufWriter::new(near), far));
+            let mut read = 0;
+            loop {
+                client.write_all(b"ping").await?;
+                tokio::task::yield_now().await;
+                match client.read(&mut [0; 4 << 10]).await? {
+                    0 => break,
+                    more => read += more,
+                }
+            }
+            assert_eq!(read, bytes);
+            drop(client);
+            timeout(LINGER / 2, joined).await??;
+        }
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_way_ends_by_itself_and_takes_its_time() -> io::Result<()> {
+        let ((mut client, near), (far, mut server)) = (duplex(8), duplex(8));
+        tokio::spawn(join(near, far));
+        client.write_all(b"ask").await?;
+        client.shutdown().await?;
+        let mut said = String::new();
+        server.read_to_string(&mut said).await?;
+        sleep(2 * LINGER).await;
+        server.write_all(b" answer").await?;
+        drop(server);
+        client.read_to_string(&mut said).await?;
+        assert_eq!(said, "ask answer");
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_never_ends_is_given_up() {
+        let begun = Instant::now();
+        let (gone, _) = duplex(8);
+        let (silent, _open) = duplex(8);
+        let talks_once = tokio::io::join(repeat(7).take(1).chain(silent), sink());
+        join(gone, talks_once).await;
+        linger(stream::pending::<()>()).await;
+        assert_eq!(begun.elapsed(), 2 * LINGER);
+    }
+}
