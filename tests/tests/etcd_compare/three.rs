@@ -23,6 +23,8 @@ const FATAL: &[&str] = &[
 ];
 /// A case that an election fell into is gone through again, so many times at most.
 const TRIES: usize = 3;
+/// What the client says of a call that got no answer.
+const UNANSWERED: &str = "Timeout expired";
 
 /// A case that may end, start and remove members.
 pub struct MembersCase {
@@ -119,6 +121,19 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     Ok(traces)
 }
 
+/// etcd now and then drops a change of members without an answer: such a run judges nothing.
+async fn changes_of_etcd() -> Result<Vec<Vec<String>>> {
+    for _ in 0..TRIES {
+        let traces = changes(Program::Etcd35).await?;
+        let mut lines = traces.iter().flatten();
+        if traces.len() == cases::MEMBERS.len() && !lines.any(|line| line.contains(UNANSWERED)) {
+            return Ok(traces);
+        }
+        println!("etcd did not get through: {traces:#?}");
+    }
+    anyhow::bail!("etcd does not get through the cases")
+}
+
 /// What to complain of when a case was gone through by both.
 fn judge(
     case: &str,
@@ -182,7 +197,7 @@ async fn members_change_as_those_of_etcd() -> Result<()> {
     let mut answers = Answers::of("members")?;
     let mut findings = Vec::new();
     let ours = tokio::spawn(changes(Program::Xebec));
-    let theirs = tokio::spawn(changes(Program::Etcd35));
+    let theirs = tokio::spawn(changes_of_etcd());
     let (ours, theirs) = (ours.await??, theirs.await??);
     for (case, (ours, theirs)) in cases::MEMBERS.iter().zip(ours.iter().zip(&theirs)) {
         let traces = [&**ours, &**theirs];
