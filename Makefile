@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build test test-cargo-install lint setup images package
+.PHONY: up down ha ha-down clean-data build test cargo-install test-cargo-install lint setup images package
 
 # Where a cluster lives; override with `make up DATA_DIR=…`.
 DATA_DIR ?= /var/lib/xebec
@@ -8,14 +8,17 @@ CARGO_TARGET_DIR ?= $(HOME)/.cache/xebec/target
 # RocksDB is compiled once into this folder and linked from there.
 XEBEC_ROCKSDB_CACHE ?= $(HOME)/.cache/xebec/rocksdb
 export DATA_DIR CARGO_TARGET_DIR XEBEC_ROCKSDB_CACHE
+# `release` is what is shipped, `quick` is built sooner; override with `make up PROFILE=release`.
+PROFILE = release
+up ha: export PROFILE = quick
 
-up: setup build images
+up: build images
 	@scripts/up.sh
 
 down:
 	@scripts/down.sh
 
-ha: setup build images
+ha: build images
 	@scripts/ha.sh
 
 ha-down:
@@ -28,8 +31,8 @@ setup:
 	@scripts/setup.sh
 
 build: setup
-	@echo "==> Building xebec"
-	@cargo build --release --locked --bin xebec
+	@echo "==> Building xebec, profile $(PROFILE)"
+	@cargo build --profile $(PROFILE) --locked --bin xebec
 
 package: setup
 	@packaging/package.sh

@@ -1,6 +1,7 @@
 # Shared by the scripts: where things are, and how to wait. Sourced, not run.
 : "${DATA_DIR:=/var/lib/xebec}" "${CARGO_TARGET_DIR:=$HOME/.cache/xebec/target}"
-: "${XEBEC:=$CARGO_TARGET_DIR/release/xebec}" "${RUN_DIR:=/run/xebec}"
+# Without a profile, the newest build.
+: "${XEBEC:=$(ls -t "$CARGO_TARGET_DIR"/${PROFILE:-*}/xebec 2>/dev/null | head -n 1)}" "${RUN_DIR:=/run/xebec}"
 PID_FILE="$RUN_DIR/server.pid"
 LOG_FILE="$DATA_DIR/server.log"
 KUBECONFIG_FILE="$DATA_DIR/server/admin.kubeconfig"

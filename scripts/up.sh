@@ -26,3 +26,4 @@ Xebec is up. Kubeconfig: $KUBECONFIG_FILE
   kubectl apply -f examples/hello.yaml
   kubectl get pods,services -w
 EOF
+[ "${PROFILE:-}" != quick ] || printf '\n%s\n' "This build is hardly optimised. To judge speed: make down && make up PROFILE=release"
