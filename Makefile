@@ -43,9 +43,11 @@ images:
 test: setup images
 	@scripts/test.sh
 
-test-cargo-install: setup images
+cargo-install: setup
 	@scripts/build-by-cargo-install.sh
-	@cargo build --profile quick --workspace --bin xebec
+
+test-cargo-install: cargo-install images
+	@cargo build --profile quick --workspace --bin xebec --test install
 	@cargo test --profile quick --workspace --test install -- --ignored
 
 lint: setup
