@@ -3,6 +3,7 @@
 
 mod auth;
 mod channels;
+mod closing;
 mod configz;
 mod exec;
 mod limits;

@@ -1,7 +1,7 @@
 //! `/exec` and `/attach`: a command's streams between a client's WebSocket (its protocols are in `channels`) and the runtime.
 //! A client that still speaks SPDY is connected through byte by byte.
 
-use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Path, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::SEC_WEBSOCKET_PROTOCOL;
@@ -14,6 +14,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 
 use super::channels::{ERROR, PROTOCOLS, Protocol, RESIZE, STDERR, STDIN, STDOUT};
+use super::closing::close;
 use super::limits::MAX_MESSAGE_BYTES;
 use super::spdy::{self, Encoder, Frame, StreamId};
 use super::streams::{self, read_frame};
@@ -22,8 +23,6 @@ use super::{Context, refuse, tunnel};
 /// What the runtime is spoken to in.
 const RUNTIME_PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// The longest reason that a close frame can hold, in bytes.
-const MAX_CLOSE_REASON: usize = 123;
 /// The runtime's pings that wait for an answer.
 const PINGS_LIMIT: usize = 4;
 /// v5: the channel in the next byte has ended.
@@ -268,21 +267,8 @@ impl Session {
             result = relay.to_runtime(&mut messages, self.writer, pinged) => result,
             result = relay.to_client(self.reader, &mut client, pings) => result,
         };
-        // Clients take any code but this, even none, for a failure.
-        let (code, reason) = match &result {
-            Ok(()) => (close_code::NORMAL, String::new()),
-            Err(error) => (close_code::ERROR, error.to_string()),
-        };
-        let reason = reason
-            .chars()
-            .take(MAX_CLOSE_REASON / 4)
-            .collect::<String>();
-        let close = CloseFrame {
-            code,
-            reason: reason.into(),
-        };
-        let _ = client.send(Message::Close(Some(close))).await;
-        relay::linger(messages).await;
+        let failure = result.as_ref().err().map(ToString::to_string);
+        close(client, messages, failure).await;
         result
     }
 }

@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::channels::Protocol;
+use super::closing::close;
 use super::exec::form;
 use super::spdy::{self, Encoder, Frame, StreamId};
 use super::streams::read_frame;
-use super::tunnel::normal_close;
 
 /// The protocols that have channels, the preferred first. A client that names none speaks the first without its version.
 pub(super) const PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "v4.base64.channel.k8s.io"];
@@ -89,8 +89,7 @@ pub(super) async fn carry(
         result = to_pod(&mut messages, writer, ports.len(), protocol) => result,
         result = to_client(reader, &mut client, ports.len(), protocol) => result,
     };
-    let _ = client.send(normal_close()).await;
-    relay::linger(messages).await;
+    close(client, messages, None).await;
     result
 }
 

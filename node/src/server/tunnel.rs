@@ -1,7 +1,7 @@
 //! Streams that are carried through unread: SPDY clients of exec and attach, and port-forward as SPDY or as SPDY inside a WebSocket (as
 //! kubectl does it since 1.31). Its third form is in `ports`.
 
-use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Path, Request, State};
 use axum::http::header::SEC_WEBSOCKET_PROTOCOL;
 use axum::http::{HeaderValue, StatusCode};
@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::channels::Protocol;
+use super::closing::close;
 use super::limits::MAX_MESSAGE_BYTES;
 use super::{Context, ports, refuse, streams};
 use crate::pod::spec;
@@ -195,14 +196,6 @@ async fn carry(socket: WebSocket, runtime: TcpStream) -> Result<(), axum::Error>
         result = to_client => result,
     };
     drop((reader, writer));
-    let _ = client.send(normal_close()).await;
-    relay::linger(messages).await;
+    close(client, messages, None).await;
     result
-}
-
-pub(super) fn normal_close() -> Message {
-    Message::Close(Some(CloseFrame {
-        code: close_code::NORMAL,
-        reason: "".into(),
-    }))
 }
