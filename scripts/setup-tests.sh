@@ -70,12 +70,12 @@ install_python_client etcd3 'etcd3==0.12.0' 'protobuf<4' 'tenacity<7'
 install_python_client patroni 'patroni[etcd3]==4.1.5' 'psycopg2-binary>=2.9'
 install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
 
-# A fresh root of this distribution, with systemd and SSH and no compiler: the test of the packages boots it.
+# A fresh root of this distribution, with systemd, SSH, rpm and no compiler: the test of the packages boots it.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/root"
-if [ ! -d "$folder" ] && [ "$(id -u)" = 0 ]; then
+if [ ! -x "$folder/usr/bin/rpm" ] && [ "$(id -u)" = 0 ]; then
     echo "==> Making a fresh root"
-    rm -rf --one-file-system "$folder.part"
-    unshare --mount mmdebstrap --quiet --variant=minbase --include=systemd,dbus,openssh-server,iproute2,procps,curl \
+    rm -rf --one-file-system "$folder" "$folder.part"
+    unshare --mount mmdebstrap --quiet --variant=minbase --include=systemd,dbus,openssh-server,iproute2,procps,curl,rpm \
         "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
     mv "$folder.part" "$folder"
 fi

@@ -2,6 +2,7 @@
 
 mod fresh;
 mod packages;
+mod rpm;
 mod upgrade;
 
 use std::collections::BTreeSet;
@@ -110,7 +111,9 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
     first.give(&packages.file("*.deb")?)?;
     upgrade::there_and_back(&mut reader, &packages, [first, second, node])?;
 
-    node.run("xebec uninstall --purge && dpkg --purge xebec-example xebec-kubectl")?;
+    node.run("xebec uninstall --purge")?;
+    rpm::is_installed_upgraded_and_erased(&packages, node)?;
+    node.run("dpkg --purge xebec-example xebec-kubectl")?;
     contains(
         &reader.follow(second, README, "Remove")?,
         "has left its cluster",

@@ -7,7 +7,7 @@ use crate::fresh::Fresh;
 use crate::packages::Packages;
 use crate::{Reader, UPGRADES};
 
-const CONTAINERS: &str =
+pub const CONTAINERS: &str =
     "get pods -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'";
 
 pub fn there_and_back(
