@@ -1,8 +1,11 @@
-# boot.sh ROOT FOLDER NAME: boots systemd on a copy of ROOT, with processes, mounts, devices and cgroups of its own.
+# boot.sh ROOT FOLDER NAME: boots systemd on a disk with a copy of ROOT, with processes, mounts, devices and cgroups of its own.
 set -eu
 root=$1 folder=$2 name=$3
 
 if [ $$ != 1 ]; then
+    # One file: a disk that discards what is deleted takes half a minute for the files of a root.
+    truncate --size=8G "$folder/disk"
+    mkfs.ext4 -q -d "$root" "$folder/disk"
     grep -E '^\S+ /sys/fs/cgroup\S* cgroup2? ' /proc/mounts >"$folder/cgroups"
     while read -r _ point _; do
         own=$point/${folder##*/}
@@ -13,8 +16,8 @@ if [ $$ != 1 ]; then
     exec unshare --pid --mount --uts --ipc --cgroup --kill-child sh "$0" "$@"
 fi
 
-cp -a "$root" "$folder/root"
-mount --bind "$folder/root" "$folder/root"
+mkdir "$folder/root"
+mount -o loop "$folder/disk" "$folder/root"
 cd "$folder/root"
 mount -t proc proc proc
 mount -t sysfs -o ro sysfs sys

@@ -2,12 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tests::{Host, Output, Process, cache, eventually, repository, run};
 
 pub const PATIENCE: Duration = Duration::from_secs(90);
+/// A command that takes longer is named in the test's output.
+const SLOW: Duration = Duration::from_secs(3);
 
 /// All that Xebec or its pods could leave behind.
 const TRACES: &str = r"
@@ -54,7 +56,7 @@ impl Fresh {
     }
 
     fn home(&self) -> PathBuf {
-        self.directory.path().join("root/root")
+        format!("/proc/{}/root/root", self.init).into()
     }
 
     /// Copies a file into root's home.
@@ -74,12 +76,13 @@ impl Fresh {
             &format!("cd\n{script}"),
         ]);
         let path = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-        run(
-            command
-                .env_clear()
-                .envs([("HOME", "/root"), ("PATH", path)]),
-            "",
-        )
+        let environment = [("HOME", "/root"), ("PATH", path)];
+        let begun = Instant::now();
+        let said = run(command.env_clear().envs(environment), "");
+        if begun.elapsed() > SLOW {
+            println!("{:.0?} for {script:?}", begun.elapsed());
+        }
+        said
     }
 
     pub fn run(&self, script: &str) -> Result<String> {
