@@ -14,7 +14,6 @@ libclang() { compgen -G '/usr/lib/llvm-*/lib/libclang.so' || compgen -G '/usr/li
 
 need build-essential has c++
 need pkg-config has pkg-config
-need cmake has cmake
 need libclang-dev libclang
 need protobuf-compiler has protoc
 need containerd has containerd
