@@ -72,10 +72,12 @@ install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
 
 # A fresh root of this distribution, with systemd, SSH, rpm and no compiler: the test of the packages boots it.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/root"
-if [ ! -x "$folder/usr/bin/rpm" ] && [ "$(id -u)" = 0 ]; then
+included=systemd,dbus,openssh-server,iproute2,procps,curl,rpm
+if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$included" ] && [ "$(id -u)" = 0 ]; then
     echo "==> Making a fresh root"
     rm -rf --one-file-system "$folder" "$folder.part"
-    unshare --mount mmdebstrap --quiet --variant=minbase --include=systemd,dbus,openssh-server,iproute2,procps,curl,rpm \
+    unshare --mount mmdebstrap --quiet --variant=minbase --include="$included" \
         "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
+    echo "$included" >"$folder.part/.installed"
     mv "$folder.part" "$folder"
 fi
