@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
-# Installs Xebec as a user does with cargo, for the test that runs pods with it: from a repository of this clone's files, which is gone
-# afterwards, as is the build. Nothing is optimised.
+# Installs Xebec as a user does with cargo, for the test that runs pods with it: from a repository of this clone's files. Nothing is optimised.
+# Afterwards the repository is gone and the build lies under another name: the program finds neither, and the next run reuses the dependencies.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-root=${CARGO_TARGET_DIR:-$PWD/target}/quick/installed
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+work=$target/cargo-install
+rm -rf "$work/xebec"
+mkdir -p "$work/build"
+[ ! -d "$work/kept" ] || mv --no-target-directory "$work/kept" "$work/build"
+trap 'rm -rf "$work/xebec"; mv "$work/build" "$work/kept"' EXIT
 
 echo "==> cargo install --git"
 git init --quiet "$work/xebec"
@@ -15,4 +18,4 @@ cd "$work"
 git -C xebec add --all --force
 git -C xebec -c user.name=Xebec -c user.email=xebec@localhost -c commit.gpgSign=false commit --quiet --message Xebec
 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --locked --debug --force --git "file://$work/xebec" xebec \
-    --target-dir build --root "$root"
+    --target-dir build --root "$target/quick/installed"
