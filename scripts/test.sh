@@ -12,6 +12,8 @@ cargo build --profile quick --workspace --lib --bins --tests
 scripts/build-planted-bugs.sh
 wait $setup
 if cargo nextest --version >/dev/null 2>&1; then
+    # One more than there are cores: the tests with containers mostly wait.
+    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
     # The same targets as above: nothing is compiled again.
     exec cargo nextest run --cargo-profile quick --workspace --lib --bins --tests --no-fail-fast "$@"
 fi
