@@ -1,7 +1,9 @@
 //! Volumes on real loop devices, on a small disk of their own: what fills up, grows, and is left behind.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{Read, Write};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use super::*;
 use crate::containerd::find_program;
@@ -16,7 +18,7 @@ fn missing() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it must run as root".into());
     }
-    let needed = ["losetup", "mkfs.ext4", "resize2fs"];
+    let needed = ["losetup", "mkfs.ext4", "resize2fs", "unshare"];
     let absent = needed.iter().find(|name| find_program(name).is_none());
     let absent = absent.map(|name| format!("{name} is not installed"));
     absent.or_else(|| (!Path::new("/dev/loop-control").exists()).then(|| "no loop devices".into()))
@@ -75,8 +77,16 @@ impl Bed {
         target
     }
 
-    /// And after it.
+    /// And after it, while another process has a copy of the mounts, as one that `ip netns exec` starts.
     async fn take(&self, volume: &VolumeUse, target: &Target) {
+        let mut other = std::process::Command::new("unshare")
+            .args(["--mount", "sh", "-c", "echo; exec cat"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("started");
+        let said = other.stdout.as_mut().expect("piped").read_exact(&mut [0]);
+        said.expect("it has its copy");
         let staging = target.staging.clone().expect("staged");
         let (volumes, handle) = (&self.volumes, &volume.handle);
         volumes
@@ -84,6 +94,19 @@ impl Bed {
             .await
             .expect("taken");
         volumes.unstage(handle, &staging).await.expect("unstaged");
+        // Only this ends the mount in the copy.
+        std::fs::remove_dir(&staging).expect("removed");
+        self.is_freed(handle).await;
+        other.wait().expect("it ends with its input");
+    }
+
+    /// The kernel may free a device a moment late: another `losetup` has it open, or a copy of its mount is just ending.
+    async fn is_freed(&self, handle: &str) {
+        let limit = Instant::now() + Duration::from_secs(10);
+        while let Some(device) = loop_device::of(&self.image(handle)) {
+            assert!(Instant::now() < limit, "{} is not freed", device.display());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// Nothing is mounted, attached or kept any more.
@@ -233,7 +256,7 @@ async fn a_new_agent_takes_over() {
     // Its predecessor went down between these two.
     loop_device::attach(&image).expect("attached");
     bed.volumes = open(bed.directory.path());
-    assert_eq!(loop_device::of(&image), None, "nobody would free it");
+    bed.is_freed("idle").await;
     std::fs::write(target.path.join("file"), "x").expect("the pod notices nothing");
     let again = bed.give(&used, "a").await;
     assert_eq!(again, target);
