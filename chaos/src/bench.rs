@@ -11,6 +11,7 @@ mod policy;
 mod protobuf;
 mod schedule;
 mod side_by_side;
+mod stop;
 pub mod store;
 mod watch;
 mod webhook;

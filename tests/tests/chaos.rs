@@ -2,6 +2,8 @@
 //! one, and whole masters by a fixed one; leaders of the store that are killed; members that lose power; and proof that the
 //! checkers find bugs. The long forms are in docs/development.md.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -33,6 +35,35 @@ fn built(name: &str) -> Result<PathBuf> {
 fn chaos(flags: &[&str]) -> Result<()> {
     let said = said("run", &[&["--minutes=0.75"], flags].concat())?;
     contains(&said, "linearizable   holds")
+}
+
+/// The short form of the training in `packaging/training.sh`: a server that is killed writes no profile.
+#[test]
+fn servers_of_a_benchmark_end_by_themselves() -> Result<()> {
+    for load in [
+        "api --only=create --operations=100",
+        "store --only=put-100 --seconds=0.1",
+    ] {
+        let directory = tempfile::tempdir()?;
+        let program = directory.path().join("xebec");
+        let script = r#"#!/bin/sh
+            setpriv --pdeathsig KILL "$SERVER" "$@" &
+            trap 'kill $!; wait $!; echo $? >ended' TERM
+            wait"#;
+        std::fs::write(&program, script)?;
+        std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+        let mut chaos = Command::new(built("chaos")?);
+        chaos.arg("bench").args(load.split(' '));
+        chaos.args(["--rounds=1", "--start=xebec=./xebec"]);
+        chaos.env("SERVER", binary()?).current_dir(&directory);
+        let output = chaos.output()?;
+        let why = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{load}: {why}");
+        let code = std::fs::read_to_string(directory.path().join("ended"));
+        let code = code.with_context(|| format!("{load}: the server was killed"))?;
+        ensure!(code == "0\n", "{load}: the server ended with {code}");
+    }
+    Ok(())
 }
 
 /// The checkers are worth something: in a store with a bug, each that exists for that bug finds it. That they find nothing

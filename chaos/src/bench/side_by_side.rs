@@ -9,6 +9,7 @@ use tokio::process::Command;
 
 use super::api::{self, ApiArgs};
 use super::measure::Row;
+use super::stop::stop;
 use super::store::report::{median, row, table};
 use super::store::{Start, free_ports};
 use super::{Connection, Kubeconfig, cpu};
@@ -38,7 +39,7 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
     let log_path = args.data_dir.join(format!("{}.log", start.name));
     let log = File::create(&log_path)?;
     let ports = free_ports(2)?;
-    let mut server = Command::new(&start.program)
+    let server = Command::new(&start.program)
         .args(["server", "--disable-agent", "--store-client-port=0"])
         .args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"])
         // A range for each of many thousand nodes.
@@ -64,7 +65,7 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
         .with_context(|| format!("see {}", log_path.display()))?;
     cpu::at_rest(&args.pid).await?;
     let rows = api::measure(config, args).await;
-    server.kill().await?;
+    stop(server).await?;
     std::fs::remove_dir_all(&folder)?;
     rows
 }

@@ -174,6 +174,9 @@ async fn measure(args: &StoreArgs) -> Result<()> {
         }
         report::print_churn(&found);
     }
+    for server in servers {
+        server.stop().await?;
+    }
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use tokio::process::{Child, Command};
 
 use super::client::{Client, says_it_leads};
 use super::wire::Wire;
+use crate::bench::stop::stop;
 
 const START_LIMIT: Duration = Duration::from_secs(60);
 
@@ -29,8 +30,8 @@ pub struct Server {
     pub pids: Vec<u32>,
     /// Data directories of the members, if they were started here.
     pub dirs: Vec<PathBuf>,
-    /// Ended when dropped.
-    _members: Vec<Child>,
+    /// Killed when dropped.
+    members: Vec<Child>,
 }
 
 /// `NAME=URL[,URL…]`: a cluster that runs already.
@@ -62,7 +63,7 @@ impl Peer {
             name: self.name,
             urls: self.urls,
             dirs: Vec::new(),
-            _members: Vec::new(),
+            members: Vec::new(),
         }
     }
 }
@@ -113,7 +114,7 @@ impl Start {
             urls: (0..members).map(|member| url(member, 0)).collect(),
             pids: Vec::new(),
             dirs: Vec::new(),
-            _members: Vec::new(),
+            members: Vec::new(),
         };
         for member in 0..members {
             let dir = folder.join(format!("{}-m{member}", self.name));
@@ -149,7 +150,7 @@ impl Start {
                 .pids
                 .push(child.id().context("it has ended at once")?);
             server.dirs.push(dir);
-            server._members.push(child);
+            server.members.push(child);
         }
         for url in &server.urls {
             let ready = Client::wait_ready(url, START_LIMIT).await;
@@ -206,6 +207,12 @@ impl Server {
             wires.push(Wire::connect(address.trim_end_matches('/')).await?);
         }
         Ok(wires)
+    }
+
+    /// Ends the members that were started here.
+    pub async fn stop(self) -> Result<()> {
+        let all = self.members.into_iter().map(stop);
+        futures::future::try_join_all(all).await.map(drop)
     }
 
     /// Bytes that the members' directories take on disk.
