@@ -1,11 +1,8 @@
-# A step of package.sh: compiles $BINARY without this machine's paths in it, and holds it to what the docs promise.
+# A step of package.sh: compiles $BINARY, and holds it to what the docs promise.
 [ -z "${BINARY:-}" ] || return 0
 
-home=${CARGO_HOME:-$HOME/.cargo}
-RUSTFLAGS="--remap-path-prefix=$home=/cargo --remap-path-prefix=$CARGO_TARGET_DIR=/target" \
-    TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
-    cargo build --release --locked --bin xebec --target "$triple"
-BINARY=$CARGO_TARGET_DIR/$triple/release/xebec
+compile ${profile:+"-Cprofile-use=$profile"}
+BINARY=$compiled
 
 # The libraries of Ubuntu 22.04; Debian 12's are no older.
 for oldest in GLIBC_2.35 GLIBCXX_3.4.30 CXXABI_1.3.13; do

@@ -2,6 +2,8 @@
 # Builds all packages of one architecture into $OUT. Nothing in them depends on this machine's clock, users or paths.
 #
 #   ARCH=aarch64    cross-compiles
+#   PGO=yes         profile-guided: trains a build under load first, and leaves the profile beside the packages
+#   PGO=FILE        profile-guided by such a profile
 #   BINARY=FILE     packs that binary, and compiles nothing
 #   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]
 #   LEVEL=1         compresses sooner
@@ -13,6 +15,14 @@ umask 022
 export LC_ALL=C TZ=UTC SOURCE_DATE_EPOCH
 
 fail() { echo "error: $*" >&2; exit 1; }
+# compile [FLAG]...: builds $compiled, without this machine's paths in it.
+compile() {
+    local home=${CARGO_HOME:-$HOME/.cargo}
+    local flags=("--remap-path-prefix=$home=/cargo" "--remap-path-prefix=$CARGO_TARGET_DIR=/target" "$@")
+    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
+        TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
+        cargo build --release --locked --bin xebec --target "$triple"
+}
 # pack FOLDER NAME: a tar stream in which only names, modes and contents count.
 pack() { tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --directory "$1" "$2"; }
 
@@ -22,6 +32,7 @@ case $ARCH in
     *) fail "ARCH=$ARCH: there are x86_64 and aarch64" ;;
 esac
 triple=$ARCH-unknown-linux-gnu
+compiled=$CARGO_TARGET_DIR/$triple/release/xebec
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 name=xebec-$version-$ARCH
 summary='Kubernetes control plane and node agent in one binary'
@@ -33,7 +44,7 @@ OUT=$(realpath "$OUT")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-for step in tools binary tree deb rpm bundle; do
+for step in tools training binary tree deb rpm bundle; do
     echo "==> Packages for $ARCH: $step"
     . "packaging/$step.sh"
 done
