@@ -11,15 +11,19 @@ mod policy;
 mod protobuf;
 mod schedule;
 mod side_by_side;
-mod stop;
 pub mod store;
 mod watch;
 mod webhook;
+
+use std::time::Duration;
 
 use clap::Subcommand;
 
 pub use connection::Connection;
 pub use kubeconfig::Kubeconfig;
+
+/// How long a server gets to end by itself. An instrumented build writes its profile only then.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand)]
 pub enum Bench {

@@ -16,6 +16,7 @@ mod report;
 mod rollout;
 mod run;
 mod slow_disk;
+mod stop;
 mod upgrade;
 mod volumes;
 mod wait;

@@ -9,10 +9,10 @@ use tokio::process::Command;
 
 use super::api::{self, ApiArgs};
 use super::measure::Row;
-use super::stop::stop;
 use super::store::report::{median, row, table};
 use super::store::{Start, free_ports};
-use super::{Connection, Kubeconfig, cpu};
+use super::{Connection, Kubeconfig, STOP_LIMIT, cpu};
+use crate::stop::stop;
 use crate::wait::until;
 
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
         .with_context(|| format!("see {}", log_path.display()))?;
     cpu::at_rest(&args.pid).await?;
     let rows = api::measure(config, args).await;
-    stop(server).await?;
+    stop(server, STOP_LIMIT).await?;
     std::fs::remove_dir_all(&folder)?;
     rows
 }

@@ -10,6 +10,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
+use crate::stop::stop;
+
 /// What a member is started with.
 pub struct Member {
     /// Its name, new each time that it is added again.
@@ -96,11 +98,10 @@ impl Member {
 
     /// As a service manager stops it: SIGTERM, and SIGKILL after `limit`.
     pub async fn stop(&mut self, limit: Duration) -> Result<()> {
-        self.signal(Signal::SIGTERM)?;
-        if let Some(process) = &mut self.process {
-            let _ = tokio::time::timeout(limit, process.wait()).await;
+        match self.process.take() {
+            Some(process) => stop(process, limit).await,
+            None => Ok(()),
         }
-        self.kill().await
     }
 
     /// Waits until it ends by itself.

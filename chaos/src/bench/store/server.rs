@@ -11,7 +11,8 @@ use tokio::process::{Child, Command};
 
 use super::client::{Client, says_it_leads};
 use super::wire::Wire;
-use crate::bench::stop::stop;
+use crate::bench::STOP_LIMIT;
+use crate::stop::stop;
 
 const START_LIMIT: Duration = Duration::from_secs(60);
 
@@ -211,7 +212,10 @@ impl Server {
 
     /// Ends the members that were started here.
     pub async fn stop(self) -> Result<()> {
-        let all = self.members.into_iter().map(stop);
+        let all = self
+            .members
+            .into_iter()
+            .map(|member| stop(member, STOP_LIMIT));
         futures::future::try_join_all(all).await.map(drop)
     }
 
