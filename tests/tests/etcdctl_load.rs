@@ -6,28 +6,56 @@ use tests::{Etcdctl, Program, StoreCluster, StoreProcess, contains};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
+/// What `check perf` judges.
+const MEASURES: [&str; 3] = ["Throughput", "Slowest request", "Stddev"];
+
 /// etcd's own small load, 150 puts per second for a minute: which of its lines say that it failed.
 fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
     let arguments = "--command-timeout=20s check perf --load=s --auto-compact --auto-defrag";
     let output = ctl.run(arguments, "")?;
     let said = output.stdout + &output.stderr;
     println!("{said}");
-    // A bar of progress comes before the first on its line.
-    let words = ["Throughput", "Slowest request", "Stddev"];
-    let judged = |line: &&str| line.contains("PASS") || line.contains("FAIL");
-    let lines: Vec<&str> = said.lines().filter(judged).collect();
-    for word in words {
-        ensure!(
-            lines.iter().filter(|line| line.contains(word)).count() == 1,
-            "nothing is said of {word}: {said}"
-        );
-    }
-    ensure!(lines.len() == words.len() + 1, "{said}");
-    let failed = lines.iter().filter(|line| line.contains("FAIL"));
-    let failed: Vec<String> = failed.map(|line| (*line).to_owned()).collect();
+    let failed = failed_lines(&said)?;
     let expected = failed.is_empty();
     ensure!(output.success == expected, "it ended otherwise: {said}");
     Ok(failed)
+}
+
+/// A measure fails where its line lacks PASS: etcdctl writes FAIL before some of them only. A request that failed is an error.
+fn failed_lines(said: &str) -> Result<Vec<String>> {
+    ensure!(!said.contains("too many errors"), "{said}");
+    let mut failed = Vec::new();
+    for measure in MEASURES {
+        let line = said.lines().find(|line| line.contains(measure));
+        let line = line.with_context(|| format!("nothing is said of {measure}: {said}"))?;
+        if !line.contains("PASS") {
+            failed.push(line.to_owned());
+        }
+    }
+    Ok(failed)
+}
+
+#[test]
+fn each_measure_that_fails_is_found() -> Result<()> {
+    let lines = [
+        (
+            "PASS: Throughput is 150 writes/s",
+            "FAIL: Throughput too low: 90 writes/s",
+        ),
+        (
+            "PASS: Slowest request took 0.01s",
+            "Slowest request took too long: 0.55s",
+        ),
+        ("PASS: Stddev is 0.002s", "Stddev too high: 0.2s"),
+    ];
+    let good = lines.map(|(good, _)| good).join("\n");
+    ensure!(failed_lines(&good)?.is_empty());
+    ensure!(failed_lines(&format!("FAIL: too many errors\n{good}")).is_err());
+    for (passed, failed) in lines {
+        ensure!(failed_lines(&good.replace(passed, failed))? == [failed]);
+        ensure!(failed_lines(&good.replace(passed, "")).is_err());
+    }
+    Ok(())
 }
 
 /// Every line must say PASS. The slowest request and the deviation are a matter of the machine's disk, too: where one of them
