@@ -25,7 +25,7 @@ pub use candidacy::Votes;
 pub use follow::Followed;
 pub use membership::{Change, Facts, check_urls, list as list_members};
 pub use node::{Node, Parts};
-pub use reconfigure::{Reconfigure, best_successor};
+pub use reconfigure::{Reconfigure, best_successor, members_reported};
 pub use service::{AboutLease, Introduction, hash_kv};
 pub use state_machine::{Applied, Outputs, StateMachine, load_applied, load_removed, save_applied};
 pub use submit::{Verdict, submit_here, submit_there};

@@ -89,8 +89,8 @@ impl Reconfigure {
         // Removed voters do not stay as learners.
         raft.change_membership(step, false)
             .await
-            .map(drop)
-            .map_err(change_error)
+            .map_err(change_error)?;
+        members_reported(raft).await
     }
 
     /// The members and what the leader knows of them.
@@ -132,6 +132,23 @@ impl Reconfigure {
         };
         Ok((metrics.membership_config.membership().clone(), facts))
     }
+}
+
+/// Waits until Raft's metrics show the members that are committed now. Raft applies and answers first, and reports afterwards.
+pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
+    let committed = raft.with_raft_state(|state| *state.membership_state.committed().log_id());
+    let committed = committed.await.map_err(|_| Error::Stopped)?;
+    // Raft sends these after its other metrics.
+    let mut metrics = raft.metrics();
+    while *metrics
+        .borrow_and_update()
+        .committed_membership_config
+        .log_id()
+        < committed
+    {
+        metrics.changed().await.map_err(|_| Error::Stopped)?;
+    }
+    Ok(())
 }
 
 /// The voter that lacks least, of those heard of lately.

@@ -4,14 +4,14 @@ use futures::FutureExt;
 use rand::Rng;
 
 use crate::peer::Kind;
-use crate::raft::{Change, best_successor, check_urls, list_members};
+use crate::raft::{Change, best_successor, check_urls, list_members, members_reported};
 use crate::*;
 
 impl Store {
     /// The cluster's members; as of now if `linearizable`, else as this member knows them.
     pub async fn members(&self, linearizable: bool) -> Result<Vec<Member>, Error> {
         if linearizable {
-            self.inner.read_index.wait().await?;
+            self.learn_members().await?;
         }
         let metrics = self.inner.node.raft.server_metrics();
         let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
@@ -115,9 +115,24 @@ impl Store {
         let body = serde_json::to_vec(&change).expect("a change is JSON");
         let here = || node.reconfigure.change(&node.raft, &change).boxed();
         let decode = |answer: bytes::Bytes| serde_json::from_slice(&answer).ok();
-        self.inner
-            .to_leader
-            .ask(Kind::ChangeMembers, body.into(), here, decode)
-            .await
+        let to_leader = &self.inner.to_leader;
+        let members = to_leader.ask(Kind::ChangeMembers, body.into(), here, decode);
+        let members: Vec<Member> = members.await?;
+        // As in etcd, the member that answers lists the change from then on. The change holds even if this member does not
+        // hear of it in time: the leader may look for it at a new address by now.
+        if members
+            .iter()
+            .any(|member| member.id == node.peers.me.member)
+        {
+            let limit = self.inner.config.election_timeout;
+            let _ = tokio::time::timeout(limit, self.learn_members()).await;
+        }
+        Ok(members)
+    }
+
+    /// Returns once this member lists every change of members that was acknowledged before the call.
+    async fn learn_members(&self) -> Result<(), Error> {
+        self.inner.read_index.wait().await?;
+        members_reported(&self.inner.node.raft).await
     }
 }

@@ -1,5 +1,6 @@
 //! Several members over real connections: agreement, failures, and changes of who is a member.
 
+mod lists;
 mod losses;
 mod room;
 
