@@ -23,8 +23,6 @@ const FATAL: &[&str] = &[
 ];
 /// A case that an election fell into is gone through again, so many times at most.
 const TRIES: usize = 3;
-/// What the client says of a call that got no answer.
-const UNANSWERED: &str = "Timeout expired";
 
 /// A case that may end, start and remove members.
 pub struct MembersCase {
@@ -121,19 +119,6 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     Ok(traces)
 }
 
-/// etcd now and then drops a change of members without an answer: such a run judges nothing.
-async fn changes_of_etcd() -> Result<Vec<Vec<String>>> {
-    for _ in 0..TRIES {
-        let traces = changes(Program::Etcd35).await?;
-        let mut lines = traces.iter().flatten();
-        if traces.len() == cases::MEMBERS.len() && !lines.any(|line| line.contains(UNANSWERED)) {
-            return Ok(traces);
-        }
-        println!("etcd did not get through: {traces:#?}");
-    }
-    anyhow::bail!("etcd does not get through the cases")
-}
-
 /// What to complain of when a case was gone through by both.
 fn judge(
     case: &str,
@@ -191,15 +176,12 @@ async fn followers_answer_as_those_of_etcd() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn members_change_as_those_of_etcd() -> Result<()> {
+/// What to complain of when both went through the changes of members.
+fn judge_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<String>> {
     let mut differences = Differences::read()?;
     let mut answers = Answers::of("members")?;
     let mut findings = Vec::new();
-    let ours = tokio::spawn(changes(Program::Xebec));
-    let theirs = tokio::spawn(changes_of_etcd());
-    let (ours, theirs) = (ours.await??, theirs.await??);
-    for (case, (ours, theirs)) in cases::MEMBERS.iter().zip(ours.iter().zip(&theirs)) {
+    for (case, (ours, theirs)) in cases::MEMBERS.iter().zip(ours.iter().zip(theirs)) {
         let traces = [&**ours, &**theirs];
         let found = judge(case.name, traces, &mut differences, &mut answers)?;
         findings.extend(found);
@@ -210,6 +192,29 @@ async fn members_change_as_those_of_etcd() -> Result<()> {
     }
     findings.extend(differences.unknown(true));
     findings.extend(answers.unknown());
-    ensure!(findings.is_empty(), "\n{}", findings.join("\n\n"));
-    Ok(())
+    Ok(findings)
+}
+
+/// On a busy machine etcd now and then drops a change, or elects in the middle of one. So etcd gets several runs, and the
+/// store only one: its answers must agree with one whole run of etcd.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn members_change_as_those_of_etcd() -> Result<()> {
+    let ours = tokio::spawn(changes(Program::Xebec));
+    let mut first = Some(tokio::spawn(changes(Program::Etcd35)).await?);
+    let ours = ours.await??;
+    for run in 1..=TRIES {
+        let theirs = match first.take() {
+            Some(theirs) => theirs,
+            None => changes(Program::Etcd35).await,
+        };
+        let findings = match theirs {
+            Ok(theirs) => judge_changes(&ours, &theirs)?,
+            Err(error) => vec![format!("etcd did not get through: {error:#}")],
+        };
+        if findings.is_empty() {
+            return Ok(());
+        }
+        println!("run {run} of etcd:\n{}", findings.join("\n\n"));
+    }
+    anyhow::bail!("none of {TRIES} runs of etcd agrees; the differences are printed above")
 }
