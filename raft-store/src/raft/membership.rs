@@ -90,6 +90,16 @@ impl Change {
             } => view.publish(*id, name, client_urls, *incarnation, peer_urls.as_ref()),
         }
     }
+
+    /// Whether a leader of these members refuses the change because it is made already. Other changes may be made twice.
+    pub fn is_refused_as_made(&self, members: &[Member]) -> bool {
+        let find = |id: &u64| members.iter().find(|member| member.id == *id);
+        match self {
+            Change::Remove { id } => find(id).is_none(),
+            Change::Promote { id } => find(id).is_some_and(|member| !member.is_learner),
+            Change::Add { .. } | Change::Update { .. } | Change::Publish { .. } => false,
+        }
+    }
 }
 
 /// Checks that the URLs of a member are of the form that etcd takes, and puts them in order.

@@ -111,23 +111,36 @@ impl Store {
     }
 
     async fn change_members(&self, change: Change) -> Result<Vec<Member>, Error> {
-        let node = &self.inner.node;
-        let body = serde_json::to_vec(&change).expect("a change is JSON");
-        let here = || node.reconfigure.change(&node.raft, &change).boxed();
-        let decode = |answer: bytes::Bytes| serde_json::from_slice(&answer).ok();
-        let to_leader = &self.inner.to_leader;
-        let members = to_leader.ask(Kind::ChangeMembers, body.into(), here, decode);
-        let members: Vec<Member> = members.await?;
+        let members = self.have_leader_change(&change).await?;
         // As in etcd, the member that answers lists the change from then on. The change holds even if this member does not
         // hear of it in time: the leader may look for it at a new address by now.
-        if members
-            .iter()
-            .any(|member| member.id == node.peers.me.member)
-        {
+        let own = self.inner.node.peers.me.member;
+        if members.iter().any(|member| member.id == own) {
             let limit = self.inner.config.election_timeout;
             let _ = tokio::time::timeout(limit, self.learn_members()).await;
         }
         Ok(members)
+    }
+
+    async fn have_leader_change(&self, change: &Change) -> Result<Vec<Member>, Error> {
+        let (node, to_leader) = (&self.inner.node, &self.inner.to_leader);
+        let made_before = change.is_refused_as_made(&self.members(false).await?);
+        let body = serde_json::to_vec(change).expect("a change is JSON").into();
+        let here = || node.reconfigure.change(&node.raft, change).boxed();
+        let decode = |answer: bytes::Bytes| serde_json::from_slice(&answer).ok();
+        let mut attempts = 0;
+        let answer = to_leader.ask_counting(Kind::ChangeMembers, body, here, decode, &mut attempts);
+        match answer.await {
+            // An earlier attempt may have made the change and lost its answer.
+            Err(refusal @ (Error::MemberNotFound | Error::MemberNotLearner))
+                if attempts > 1 && !made_before =>
+            {
+                let members = self.members(true).await?;
+                let made = change.is_refused_as_made(&members);
+                made.then_some(members).ok_or(refusal)
+            }
+            answer => answer,
+        }
     }
 
     /// Returns once this member lists every change of members that was acknowledged before the call.

@@ -29,9 +29,22 @@ impl ToLeader {
         here: impl Fn() -> BoxFuture<'a, Result<T, Error>> + Send + Sync,
         decode: impl Fn(Bytes) -> Option<T> + Send + Sync,
     ) -> Result<T, Error> {
+        self.ask_counting(kind, body, here, decode, &mut 0).await
+    }
+
+    /// Likewise, and counts the attempts. An attempt whose answer was lost may have had its effect.
+    pub async fn ask_counting<'a, T>(
+        &'a self,
+        kind: Kind,
+        body: Bytes,
+        here: impl Fn() -> BoxFuture<'a, Result<T, Error>> + Send + Sync,
+        decode: impl Fn(Bytes) -> Option<T> + Send + Sync,
+        attempts: &mut usize,
+    ) -> Result<T, Error> {
         let mut leadership = self.leadership.clone();
         let deadline = Instant::now() + self.timeout;
         loop {
+            *attempts += 1;
             let now = *leadership.borrow_and_update();
             let attempt = async {
                 match now.leader {

@@ -1,10 +1,14 @@
 //! Who is told of a change of members, and when.
 
+use std::time::Duration;
+
 use raft_store::*;
 
 use crate::harness::*;
 
 const ROUNDS: usize = 60;
+/// Long enough for the others to make a change.
+const OUTAGE: Duration = Duration::from_millis(200);
 
 /// The URLs of each learner.
 fn learners(members: &[Member]) -> Vec<&[String]> {
@@ -41,4 +45,58 @@ async fn a_change_that_was_answered_is_listed() {
         }
         cluster.close().await;
     }
+}
+
+/// Breaks the link of the asked follower when the leader next writes to it, which it does to make the change.
+async fn with_lost_answer<T>(cluster: &Cluster, asked: usize, call: impl Future<Output = T>) -> T {
+    // The link is up, and the follower knows of every earlier change.
+    within(cluster.member(asked).members(true)).await.unwrap();
+    let url = cluster.url(asked);
+    cluster.switch.cut_after(&url, 1);
+    let outage = async {
+        cluster.switch.until_cut(&url).await;
+        tokio::time::sleep(OUTAGE).await;
+        cluster.switch.mend(&url);
+    };
+    within(async { tokio::join!(call, outage).0 }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_whose_answer_was_lost_is_not_refused() {
+    let mut cluster = Cluster::found(3).await;
+    let leader = cluster.leader(None).await;
+    let asked = (leader + 1) % 3;
+    let store = cluster.member(asked).clone();
+    let (first, url) = ([free_url()], [free_url()]);
+
+    let added = with_lost_answer(&cluster, asked, store.member_add(first.to_vec(), true));
+    let (added, all) = added.await.unwrap();
+    assert_eq!(learners(&all), [&first]);
+    let all = with_lost_answer(&cluster, asked, store.member_update(added.id, url.to_vec()));
+    assert_eq!(learners(&all.await.unwrap()), [&url]);
+
+    let members = (0..3)
+        .map(|at| (format!("m{at}"), cluster.url(at)))
+        .collect();
+    let at = cluster.add_config("new", &url[0], Bootstrap::Existing { members });
+    cluster.start(at).await;
+    within(cluster.member(at).ready()).await.unwrap();
+    let promoted = async {
+        loop {
+            match with_lost_answer(&cluster, asked, store.member_promote(added.id)).await {
+                Err(Error::LearnerNotReady) => {}
+                answer => return answer,
+            }
+        }
+    };
+    assert!(learners(&within(promoted).await.unwrap()).is_empty());
+    let again = with_lost_answer(&cluster, asked, store.member_promote(added.id));
+    assert_eq!(again.await.unwrap_err(), Error::MemberNotLearner);
+
+    let all = with_lost_answer(&cluster, asked, store.member_remove(added.id));
+    assert_eq!(all.await.unwrap().len(), 3);
+    let again = with_lost_answer(&cluster, asked, store.member_remove(added.id));
+    assert_eq!(again.await.unwrap_err(), Error::MemberNotFound);
+    cluster.members[at] = None;
+    cluster.close().await;
 }
