@@ -238,10 +238,7 @@ mod tests {
         let hanging = hangs.local_addr().unwrap();
         // Closed at once, as a server does that is spoken to in no TLS.
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
-        let gone = {
-            let other = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            other.local_addr().unwrap()
-        };
+        let gone = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
         let mut signs = Signs::default();
         signs.put(b"/xebec/masters/a", here.to_string().as_bytes());
         signs.put(b"/xebec/masters/b", gone.to_string().as_bytes());

@@ -3,14 +3,12 @@
 //! Addresses: whole clusters with nodes use the machine's address and so run one at a time (nextest group `node`);
 //! control planes without a node use loopback and may run side by side.
 
-use std::fs::File;
-use std::hash::{BuildHasher, RandomState};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use free_port::free_port;
 
 use crate::command::run;
 use crate::hosts::Host;
@@ -274,24 +272,6 @@ fn clean(runner: Command, data_dir: &Path) {
     if let Err(error) = halt(runner, data_dir, &["--purge"]) {
         eprintln!("cleaning: {error:#}");
     }
-}
-
-/// A port for a server of this test. It lies below those that the system gives to connections: one of these could take it
-/// before the server does. Tests that choose at the same time get others, since a port is locked until its test ends.
-pub fn free_port() -> Result<u16> {
-    let locks = std::env::temp_dir().join("xebec-test-ports");
-    std::fs::create_dir_all(&locks)?;
-    let ports = std::iter::repeat_with(|| RandomState::new().hash_one(()) % 19_000);
-    let free = ports.take(1_000).find_map(|port| {
-        let port = 11_000 + u16::try_from(port).ok()?;
-        let lock = File::create(locks.join(port.to_string())).ok()?;
-        lock.try_lock().ok()?;
-        TcpListener::bind(("127.0.0.1", port)).ok()?;
-        // The system takes the lock back.
-        std::mem::forget(lock);
-        Some(port)
-    });
-    free.context("no port is free")
 }
 
 /// The root of the clone that the tests are run in: what was built for another clone in the same target directory is not

@@ -7,8 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use free_port::free_port;
 
-use crate::cluster::{binary, free_port};
+use crate::cluster::binary;
 use crate::command::{Output, cache, run};
 use crate::process::Process;
 use crate::wait::eventually;

@@ -20,10 +20,11 @@ mod websocket;
 pub use background::Background;
 pub use certificates::Certificates;
 pub use cluster::{
-    Cluster, binary, clean_data, example_images, free_port, provide_images, released, repository,
+    Cluster, binary, clean_data, example_images, provide_images, released, repository,
 };
 pub use command::{Output, cache, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_5, python_clients};
+pub use free_port::free_port;
 pub use hosts::{Host, Network};
 pub use kubectl::{Kubectl, kubectls};
 pub use machine::{Machine, ready_nodes, token, xebec};

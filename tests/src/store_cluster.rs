@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use free_port::free_port;
 
-use crate::cluster::free_port;
 use crate::command::run;
 use crate::etcd::{Etcdctl, Program};
 use crate::process::Process;

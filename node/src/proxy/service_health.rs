@@ -141,11 +141,6 @@ mod tests {
 
     use super::*;
 
-    fn free_port() -> u16 {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        listener.local_addr().expect("its address").port()
-    }
-
     /// What the port says; none if nobody listens.
     async fn ask(port: u16) -> Option<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
@@ -159,7 +154,10 @@ mod tests {
     #[tokio::test]
     async fn ports_follow_the_services() {
         let mut checks = HealthChecks::new(Health::new(), Recorder::silent());
-        let (port, key) = (free_port(), ("ns".to_owned(), "web".to_owned()));
+        let (port, key) = (
+            free_port::free_port().expect("a port"),
+            ("ns".to_owned(), "web".to_owned()),
+        );
         let wanted = |endpoints| BTreeMap::from([(key.clone(), HealthCheck { port, endpoints })]);
         checks.follow(&wanted(2)).await;
         let good = ask(port).await.expect("an answer");

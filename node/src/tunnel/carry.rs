@@ -188,9 +188,7 @@ mod tests {
     async fn nothing_else_is_connected() {
         let other = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let other = other.local_addr().expect("address").to_string();
-        let closed = TcpListener::bind("127.0.0.1:0").await.expect("port");
-        let pod = closed.local_addr().expect("address");
-        drop(closed);
+        let pod = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
         let mut master = master(pod).await;
         for (to, code, reason) in [
             (other.as_str(), 403, "belongs to no pod of the node"),

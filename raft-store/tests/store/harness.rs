@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -172,8 +171,7 @@ pub struct Cluster {
 }
 
 pub fn free_url() -> String {
-    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", socket.local_addr().unwrap())
+    format!("http://127.0.0.1:{}", free_port::free_port().unwrap())
 }
 
 impl Cluster {

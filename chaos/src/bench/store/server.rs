@@ -1,7 +1,6 @@
 //! The servers that are compared: some run already, others are started here with fresh directories on loopback.
 
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -163,12 +162,7 @@ impl Start {
 
 /// Ports of loopback that nobody listens on, each another.
 pub fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let held: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<Result<_, _>>()?;
-    held.iter()
-        .map(|listener| Ok(listener.local_addr()?.port()))
-        .collect()
+    (0..count).map(|_| free_port::free_port()).collect()
 }
 
 impl Server {

@@ -125,9 +125,7 @@ async fn what_a_node_does_not_answer_for_is_asked_directly() {
 #[tokio::test]
 async fn a_request_waits_for_the_tunnel_that_comes() {
     let reach = Arc::new(reach());
-    let free = TcpListener::bind("127.0.0.1:0").await.expect("port");
-    let nobody = free.local_addr().expect("address");
-    drop(free);
+    let nobody = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
     let (asking, asked) = (reach.clone(), target("a", nobody));
     let waiting = tokio::spawn(async move { asking.connect(&asked).await });
     tokio::task::yield_now().await;

@@ -106,10 +106,7 @@ async fn what_is_wrong_is_told() {
         none,
         "webhook configuration must have either service or URL"
     );
-    // A port that was free a moment ago.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("address");
-    drop(listener);
+    let address = format!("127.0.0.1:{}", free_port::free_port().expect("a port"));
     let config = json!({"url": format!("https://{address}/x")});
     let refused = post(&servers(), &config)
         .await
