@@ -55,7 +55,7 @@ for number in $AGENTS; do wait_for 120 "agent $NETWORK.$number" "$number" node_i
 
 KUBECONFIG=$(kubeconfig "$first")
 export KUBECONFIG
-kubectl apply -f examples/hello.yaml
+kubectl apply -f packaging/examples/hello.yaml
 kubectl rollout status deployment/hello --timeout=120s
 for number in $AGENTS; do
     echo "==> http://$NETWORK.$number:30080 says:"

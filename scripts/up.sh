@@ -23,7 +23,7 @@ Xebec is up. Kubeconfig: $KUBECONFIG_FILE
 
   export KUBECONFIG=$KUBECONFIG_FILE
   kubectl get nodes
-  kubectl apply -f examples/hello.yaml
+  kubectl apply -f packaging/examples/hello.yaml
   kubectl get pods,services -w
 EOF
 [ "${PROFILE:-}" != quick ] || printf '\n%s\n' "This build is hardly optimised. To judge speed: make down && make up PROFILE=release"

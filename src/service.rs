@@ -23,11 +23,11 @@ pub struct Service {
 impl Service {
     pub const SERVER: Self = Self {
         role: "server",
-        unit: include_str!("../systemd/xebec-server.service"),
+        unit: include_str!("../packaging/systemd/xebec-server.service"),
     };
     pub const AGENT: Self = Self {
         role: "agent",
-        unit: include_str!("../systemd/xebec-agent.service"),
+        unit: include_str!("../packaging/systemd/xebec-agent.service"),
     };
     pub const ALL: [Self; 2] = [Self::SERVER, Self::AGENT];
 

@@ -58,7 +58,7 @@ fn units_start_what_there_is() -> Result<()> {
         ("server", "disable-agent: true"),
         ("agent", "server: https://192.0.2.1:6443"),
     ] {
-        let path = repository().join(format!("systemd/xebec-{part}.service"));
+        let path = repository().join(format!("packaging/systemd/xebec-{part}.service"));
         let unit = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let start = unit
             .lines()
@@ -103,7 +103,7 @@ fn up_look_around_and_down() -> Result<()> {
         &said,
         &format!("export KUBECONFIG={}", kubeconfig.display()),
     )?;
-    contains(&said, "kubectl apply -f examples/hello.yaml")?;
+    contains(&said, "kubectl apply -f packaging/examples/hello.yaml")?;
     let program = kubectls().into_iter().next().context("no kubectl")?;
     let kubectl = Kubectl::new(program, &kubeconfig);
     let everything = kubectl.run("get nodes,all -A")?;

@@ -23,7 +23,7 @@ spec:
 "#;
 
 fn example() -> String {
-    let path = repository().join("examples/hello.yaml");
+    let path = repository().join("packaging/examples/hello.yaml");
     path.display().to_string()
 }
 

@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const ROLLOUT: Duration = Duration::from_secs(90);
 
 fn example(kubectl: &Kubectl) -> Result<()> {
-    let manifest = repository().join("examples/hello.yaml");
+    let manifest = repository().join("packaging/examples/hello.yaml");
     kubectl.run(&format!("apply -f {}", manifest.display()))?;
     kubectl.run("rollout status deployment/hello --timeout=90s")?;
     kubectl.run("rollout status daemonset/hello-daemon --timeout=60s")?;
