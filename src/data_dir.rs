@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 
 use crate::version::{self, Version};
-use crate::whole_file;
 
 /// The folders that Xebec makes in a data directory, each with something that every version leaves in it.
 pub const PARTS: [(&str, &str); 2] = [("server", "tls"), ("agent", "pki")];
@@ -44,12 +43,12 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
 /// Makes a part's folder and records this version in it. The directory counts as used while the answer is open.
 pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let folder = data_dir.join(part);
-    whole_file::private_folder(&folder)?;
+    atomic_file::private_folder(&folder)?;
     let used = File::open(data_dir).and_then(|used| used.lock_shared().map(|()| used));
     let used = used.with_context(|| format!("cannot lock {}", data_dir.display()))?;
     check(data_dir)?;
     if recorded(&folder)? != Some(version::own()) {
-        whole_file::write(
+        atomic_file::write(
             &folder.join(VERSION),
             format!("{}\n", version::own()),
             0o600,

@@ -15,7 +15,6 @@ mod pem_file;
 mod process;
 mod service;
 mod version;
-mod whole_file;
 
 use std::process::ExitCode;
 

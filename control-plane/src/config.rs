@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api_server::{AuditConfig, DefaultTolerations};
 use controllers::{AutoscalingOptions, ControllerList};
+use health::Health;
 
 /// Settings of a control plane.
 #[derive(Clone, Debug)]
@@ -46,4 +47,6 @@ pub struct ControlPlaneConfig {
     pub default_tolerations: DefaultTolerations,
     /// `gitVersion` of `/version`.
     pub version: String,
+    /// The checks of this master; its node has its own.
+    pub health: Health,
 }

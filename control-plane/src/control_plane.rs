@@ -314,6 +314,7 @@ async fn start_api(
         audit: config.audit.clone(),
         documents: security.openid_documents().into(),
         extensions,
+        health: config.health.clone(),
         security: Box::new(|inside| security.build(inside)),
     };
     Ok(ApiServer::start(api_config, store).await?)

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use health::Health;
+
 use crate::admission::UnsafeSysctls;
 use crate::node::EvictionHard;
 
@@ -144,6 +146,8 @@ pub struct AgentConfig {
     pub allowed_unsafe_sysctls: UnsafeSysctls,
     /// Ends replaceable pods when no master can be reached for as long as the cluster waits before it replaces them.
     pub self_fence: bool,
+    /// Where the agent's parts report; `/healthz` shows it.
+    pub health: Health,
 }
 
 impl AgentConfig {
@@ -184,6 +188,7 @@ impl AgentConfig {
             eviction_hard: EvictionHard::default(),
             allowed_unsafe_sysctls: UnsafeSysctls::default(),
             self_fence: false,
+            health: Health::default(),
         }
     }
 }

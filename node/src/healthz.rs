@@ -3,7 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::Router;
+use axum::http::StatusCode;
 use axum::routing::get;
+use health::Health;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -20,9 +22,19 @@ pub(crate) async fn bind(port: u16) -> Result<Option<TcpListener>, AgentError> {
 }
 
 /// Answers until `stop`.
-pub(crate) async fn serve(listener: Option<TcpListener>, stop: CancellationToken) {
+pub(crate) async fn serve(listener: Option<TcpListener>, health: Health, stop: CancellationToken) {
     if let Some(listener) = listener {
-        let router = Router::new().route("/healthz", get(|| async { "ok" }));
+        let router = Router::new().route("/healthz", get(async move || respond(&health)));
         connections::serve(listener, router, stop).await;
     }
+}
+
+/// `ok`, or a line for each check that fails.
+fn respond(health: &Health) -> (StatusCode, String) {
+    let problems = health.problems();
+    if problems.is_empty() {
+        return (StatusCode::OK, "ok".to_owned());
+    }
+    let lines = problems.iter().map(|problem| format!("[-]{problem}\n"));
+    (StatusCode::INTERNAL_SERVER_ERROR, lines.collect())
 }

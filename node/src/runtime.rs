@@ -120,7 +120,7 @@ async fn run_agent(
     start_node(&tasks, &shared, node, machine, &runtime, &stop);
     network::serve_services(&tasks, &shared, host_ports_now, &stop);
     let pods = start_pods(&tasks, &shared, &runtime, &stop);
-    tasks.spawn(healthz::serve(healthz, stop.clone()));
+    tasks.spawn(healthz::serve(healthz, config.health.clone(), stop.clone()));
     tasks.spawn(server::serve(listener, shared, pods, stop.clone()));
     tracing::info!(
         node = config.node_name,

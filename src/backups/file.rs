@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use atomic_file::Draft;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use raft_store::{SnapshotStatus, snapshot_status};
 use tokio::task::spawn_blocking;
-
-use crate::whole_file::Draft;
 
 /// Saves beside the file, checks what came, and only then gives it its name: nobody takes half a snapshot for a backup.
 pub async fn save(
@@ -22,7 +21,8 @@ pub async fn save(
     }
     spawn_blocking(move || {
         let status = snapshot_status(draft.path()).context("what came is not a whole snapshot")?;
-        draft.finish().map(|()| status)
+        draft.finish()?;
+        anyhow::Ok(status)
     })
     .await?
 }

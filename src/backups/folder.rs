@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use atomic_file::DRAFT;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-
-use crate::whole_file::{self, DRAFT};
 
 /// What follows the prefix.
 const NAME: &str = "%Y-%m-%dT%H%M%SZ.snapshot";
@@ -50,9 +49,9 @@ impl Folder {
 
     /// Makes the folder and clears what a crash left; answers the free bytes.
     pub fn prepare(&self) -> Result<u64> {
-        whole_file::private_folder(&self.path)?;
+        atomic_file::private_folder(&self.path)?;
         for (_, draft) in self.list(DRAFT)? {
-            whole_file::remove(&draft)?;
+            atomic_file::remove(&draft)?;
         }
         let disk = rustix::fs::statvfs(&self.path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -69,7 +68,7 @@ impl Folder {
             .filter(|(_, file)| file != latest);
         files
             .skip(others)
-            .try_for_each(|(_, file)| whole_file::remove(&file))
+            .try_for_each(|(_, file)| Ok(atomic_file::remove(&file)?))
     }
 }
 

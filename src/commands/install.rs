@@ -11,7 +11,7 @@ use crate::cli::install::{InstallArgs, Role};
 use crate::cli::{ClusterArgs, ServerArgs};
 use crate::join_token::JoinToken;
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
-use crate::{config_file, data_dir, machine, patience, whole_file};
+use crate::{config_file, data_dir, machine, patience};
 
 /// Image archives that packages bring.
 const IMAGES: &str = "/usr/share/xebec/images";
@@ -40,9 +40,9 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     if let Some(settings) = &args.settings {
         fs::create_dir_all(CONFIG_DIR)?;
         if let Ok(previous) = fs::read(service.config_file()) {
-            whole_file::write_private(&service.previous_config_file(), previous)?;
+            atomic_file::write_private(&service.previous_config_file(), previous)?;
         }
-        whole_file::write_private(
+        atomic_file::write_private(
             &service.config_file(),
             config_file::render(service.role, settings),
         )?;
@@ -130,7 +130,7 @@ fn place_unit(service: Service, program: &str) -> Result<bool> {
     let is_stale = fs::read_to_string(&file).is_ok_and(|unit| unit.contains(LOCAL));
     if is_stale {
         service.control(&["disable"])?;
-        whole_file::remove(&file)?;
+        atomic_file::remove(&file)?;
     }
     Ok(is_stale)
 }
@@ -141,7 +141,8 @@ fn place(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
         return Ok(false);
     }
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    whole_file::write(file, content, mode).map(|()| true)
+    atomic_file::write(file, content, mode)?;
+    Ok(true)
 }
 
 /// Other variables of the file stay, such as those of a proxy.
@@ -157,14 +158,15 @@ fn set_token(service: Service, token: Option<&JoinToken>) -> Result<()> {
     let mut text: String = others.flat_map(|line| [line, "\n"]).collect();
     text.extend(token.map(|token| format!("{TOKEN}{token}\n")));
     match text.is_empty() {
-        true => whole_file::remove(&file),
-        false => whole_file::write_private(&file, text),
+        true => atomic_file::remove(&file)?,
+        false => atomic_file::write_private(&file, text)?,
     }
+    Ok(())
 }
 
 fn provide_images(data_dir: &Path) -> Result<()> {
     let images = data_dir.join("agent/images");
-    whole_file::private_folder(&images)?;
+    atomic_file::private_folder(&images)?;
     for archive in fs::read_dir(IMAGES).into_iter().flatten().flatten() {
         let link = images.join(archive.file_name());
         if link.symlink_metadata().is_err() {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use api_server::{Pki, StoreTls};
 use control_plane::{ControlPlane, ControlPlaneConfig, Leadership};
 use etcd_api::{Front, Options};
+use health::Health;
 use node::{AgentConfig, Identity, Pem};
 use raft_store::Store;
 use tokio::sync::watch;
@@ -26,6 +27,8 @@ struct Identified {
     node_name: String,
     advertise_address: IpAddr,
     node_ip: IpAddr,
+    /// The checks of this master.
+    health: Health,
 }
 
 pub async fn run(args: ServerArgs) -> Result<()> {
@@ -267,6 +270,7 @@ fn identify(args: &ServerArgs) -> Result<Identified> {
         node_name,
         advertise_address,
         node_ip: args.node_ip.unwrap_or(advertise_address),
+        health: Health::default(),
     })
 }
 
@@ -312,6 +316,7 @@ fn control_plane_config(
         node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
         default_tolerations: args.node_loss.default_tolerations(),
         version: format!("v1.36.0+xebec.{}", env!("CARGO_PKG_VERSION")),
+        health: identified.health.clone(),
     }
 }
 

@@ -9,7 +9,7 @@ use super::{halt, member};
 use crate::cli::install::{HaltArgs, UninstallArgs};
 use crate::cli::{self, ClusterArgs, DATA_DIR};
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
-use crate::{config_file, machine, patience, whole_file};
+use crate::{config_file, machine, patience};
 
 const LEAVE_LIMIT: Duration = Duration::from_secs(20);
 
@@ -60,7 +60,9 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             LOCAL.into(),
         ]);
     }
-    files.iter().try_for_each(|file| whole_file::remove(file))?;
+    files
+        .iter()
+        .try_for_each(|file| atomic_file::remove(file))?;
     service::reload()?;
     if purge {
         // Only empty ones go.

@@ -7,9 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use api_server::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
+use atomic_file::write_private;
 use serde::{Deserialize, Serialize};
-
-use crate::whole_file::{self, write_private};
 
 /// The files. One that is not there is not handed over; a further one is a further row.
 const FILES: &[&str] = &[
@@ -166,7 +165,7 @@ pub fn complete(server: &Path) -> Result<()> {
         let path = server.join("tls").join(name);
         match wanted.get(name) {
             Some(text) => write_private(&path, text)?,
-            None => whole_file::remove(&path)?,
+            None => atomic_file::remove(&path)?,
         }
     }
     fs::remove_file(&begun).with_context(|| format!("cannot remove {}", begun.display()))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use api_server::CA_RETIRED;
+use atomic_file::write_private;
 use http::header::CONTENT_TYPE;
 use kube::config::AuthInfo;
 use raft_store::Bootstrap;
@@ -19,7 +20,6 @@ use super::settings::Given;
 use super::{kept, seal};
 use crate::cli::ServerArgs;
 use crate::join_token::JoinToken;
-use crate::whole_file::write_private;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
 const FILE: &str = "joined.json";
@@ -122,7 +122,7 @@ impl Joined {
     fn write(&self, server: &Path) -> Result<()> {
         let path = Self::path(server);
         let text = serde_json::to_vec(self).expect("texts are JSON");
-        write_private(&path, &text)
+        Ok(write_private(&path, &text)?)
     }
 
     fn bootstrap(self) -> Bootstrap {

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use atomic_file::write_private;
 
 use crate::join_token::{BootstrapToken, JoinToken};
-use crate::whole_file::write_private;
 
 /// Where it is kept below `DATA_DIR/server`.
 pub const FILE: &str = "token";

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use atomic_file::write_private;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::ServerArgs;
-use crate::whole_file::write_private;
 
 /// Where they are kept below `DATA_DIR/server`.
 pub const FILE: &str = "cluster.json";
@@ -104,7 +104,7 @@ impl ClusterSettings {
         }
         let path = server.join(FILE);
         let text = serde_json::to_vec_pretty(self).expect("texts are JSON");
-        write_private(&path, &text)
+        Ok(write_private(&path, &text)?)
     }
 }
 

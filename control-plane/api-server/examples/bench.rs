@@ -153,6 +153,7 @@ fn config(parts: SecurityParts) -> Config {
             commit: String::new(),
         },
         extensions: Vec::new(),
+        health: Default::default(),
         documents: Vec::new(),
         security: Box::new(|inside| Security {
             authenticator: Arc::new(Everyone),

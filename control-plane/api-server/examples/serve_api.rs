@@ -58,6 +58,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         tls: None,
         kubelet_tls: None,
         extensions: Vec::new(),
+        health: Default::default(),
         encryption_key: None,
         audit: None,
         documents: Vec::new(),

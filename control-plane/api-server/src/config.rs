@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_client::Backend;
+use health::Health;
 
 use crate::audit::AuditConfig;
 use crate::identity::{Authenticator, Authorizer, Impersonation};
@@ -68,6 +69,8 @@ pub struct Config {
     pub documents: Vec<(&'static str, Document)>,
     /// Further paths that are answered by others.
     pub extensions: Vec<Arc<dyn Extension>>,
+    /// The checks of this master, which `/readyz` shows.
+    pub health: Health,
     /// Builds security on top of the caches.
     pub security: Box<dyn FnOnce(Inside) -> Security + Send>,
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use health::Health;
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::Aggregation;
@@ -42,6 +43,8 @@ pub(crate) struct Core {
     pub documents: Vec<(&'static str, crate::config::Document)>,
     /// Further paths that are answered by others.
     pub extensions: Vec<Arc<dyn Extension>>,
+    /// The checks of this master, which `/readyz` shows.
+    pub health: Health,
     pub event_leases: EventLeases,
     pub audit: Option<Auditor>,
     /// Where secrets are encrypted in the store: the same store as `store`.

@@ -129,6 +129,7 @@ impl ApiServer {
             settings: config.settings,
             documents: config.documents,
             extensions: config.extensions,
+            health: config.health,
             event_leases: EventLeases::default(),
             encryption,
             kubelet_tls: config.kubelet_tls,

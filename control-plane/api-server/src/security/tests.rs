@@ -48,6 +48,7 @@ impl Cluster {
                 commit: "test".into(),
             },
             extensions: Vec::new(),
+            health: Default::default(),
             documents: parts.openid_documents().into(),
             security: Box::new(|inside| parts.build(inside)),
         };

@@ -86,6 +86,7 @@ impl Cluster {
                 commit: "test".into(),
             },
             extensions: Vec::new(),
+            health: Default::default(),
             documents: Vec::new(),
             security: Box::new(|inside| parts.build(inside)),
         };

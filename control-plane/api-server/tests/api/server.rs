@@ -76,6 +76,7 @@ pub async fn start_over(store: MemoryStore, admission: Plugins) -> Server {
             commit: String::new(),
         },
         extensions: Vec::new(),
+        health: Default::default(),
         documents: vec![("/faulty", Box::new(|| panic!("as planned")))],
         security: Box::new(move |inside| Security {
             authenticator: Arc::new(Everyone),

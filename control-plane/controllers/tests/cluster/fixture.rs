@@ -108,6 +108,7 @@ impl Cluster {
                 commit: String::new(),
             },
             extensions: Vec::new(),
+            health: Default::default(),
             documents: Vec::new(),
             security: Box::new(|inside| parts.build(inside)),
         };

@@ -1,0 +1,140 @@
+//! Files that get their name only when they are whole and on the disk: a crash leaves the old one or the new one.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// What could not be done to which file.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action} {}", path.display())]
+pub struct Error {
+    action: &'static str,
+    pub path: PathBuf,
+    pub source: io::Error,
+}
+
+/// Keeps the kind, so that a full disk can be told from other causes.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        Self::new(error.source.kind(), format!("{error}: {}", error.source))
+    }
+}
+
+type Result<T> = std::result::Result<T, Error>;
+
+/// What the name of a draft ends with.
+pub const DRAFT: &str = ".part";
+
+/// A file that is being written beside the one that it will replace. Removed when dropped.
+pub struct Draft {
+    file: File,
+    path: PathBuf,
+    target: PathBuf,
+}
+
+impl Draft {
+    pub fn create(target: &Path, mode: u32) -> Result<Self> {
+        let mut path = target.as_os_str().to_owned();
+        path.push(DRAFT);
+        // One that a crash left may have another mode.
+        let _ = fs::remove_file(&path);
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&path);
+        Ok(Self {
+            file: explain("write", target, file)?,
+            path: path.into(),
+            target: target.to_owned(),
+        })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn append(&mut self, bytes: &[u8]) -> Result<()> {
+        explain("write", &self.target, self.file.write_all(bytes))
+    }
+
+    pub fn finish(self) -> Result<()> {
+        let finish = || {
+            self.file.sync_all()?;
+            fs::rename(&self.path, &self.target)?;
+            File::open(self.target.with_file_name("."))?.sync_all()
+        };
+        explain("write", &self.target, finish())
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // Not there once it is finished.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn explain<T>(action: &'static str, path: &Path, outcome: io::Result<T>) -> Result<T> {
+    outcome.map_err(|source| Error {
+        action,
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// Writes a file in one go.
+pub fn write(target: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
+    let mut draft = Draft::create(target, mode)?;
+    draft.append(bytes.as_ref())?;
+    draft.finish()
+}
+
+/// Writes a file for its owner alone, with the directories that lead to it.
+pub fn write_private(target: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
+    target.parent().map_or(Ok(()), private_folder)?;
+    write(target, bytes, 0o600)
+}
+
+/// Makes the directories that are missing, for their owner alone.
+pub fn private_folder(folder: &Path) -> Result<()> {
+    let made = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder);
+    explain("create the directory", folder, made)
+}
+
+/// Removes a file if it is there.
+pub fn remove(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => explain("remove", path, removed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn an_unfinished_draft_changes_nothing_and_blocks_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("below/key");
+        write_private(&file, "old").unwrap();
+        let mut draft = Draft::create(&file, 0o644).unwrap();
+        draft.append(b"half").unwrap();
+        // As after a crash: the draft stays on the disk.
+        std::mem::forget(draft);
+        assert_eq!(fs::read(&file).unwrap(), b"old");
+
+        write_private(&file, "new").unwrap();
+        assert_eq!(fs::read(&file).unwrap(), b"new");
+        let mode = fs::metadata(&file).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(fs::read_dir(file.parent().unwrap()).unwrap().count(), 1);
+    }
+}

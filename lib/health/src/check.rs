@@ -1,0 +1,145 @@
+//! The named checks of one component, and what each one last reported.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// All checks of a component. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Health(watch::Sender<BTreeMap<&'static str, Option<Problem>>>);
+
+/// A check that fails.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    pub check: String,
+    pub cause: String,
+    /// What an operator can do about it.
+    pub fix: String,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}. Fix: {}", self.check, self.cause, self.fix)
+    }
+}
+
+/// Where one part reports. It passes until it is told otherwise.
+#[derive(Clone, Debug)]
+pub struct Check {
+    health: Health,
+    pub(crate) name: &'static str,
+    fix: &'static str,
+}
+
+impl Health {
+    /// The check of this name, added if it is new. `fix` is the advice that goes with its failures.
+    pub fn check(&self, name: &'static str, fix: &'static str) -> Check {
+        self.0.send_if_modified(|checks| {
+            checks.entry(name).or_default();
+            false
+        });
+        let health = self.clone();
+        Check { health, name, fix }
+    }
+
+    /// Every check by name, with its problem if it fails.
+    pub fn checks(&self) -> Vec<(&'static str, Option<Problem>)> {
+        self.0.borrow().clone().into_iter().collect()
+    }
+
+    /// The checks that fail, by name.
+    pub fn problems(&self) -> Vec<Problem> {
+        self.0.borrow().values().flatten().cloned().collect()
+    }
+
+    /// Returns when the problems differ from `known`.
+    pub async fn changed_from(&self, known: &[Problem]) {
+        let mut checks = self.0.subscribe();
+        // The sender lives in `self`.
+        let _ = checks
+            .wait_for(|checks| !checks.values().flatten().eq(known))
+            .await;
+    }
+}
+
+impl Check {
+    pub fn pass(&self) {
+        self.set(None);
+    }
+
+    pub fn fail(&self, cause: impl fmt::Display) {
+        self.fail_with_fix(cause, self.fix);
+    }
+
+    /// Fails with advice that suits this cause better than the check's own.
+    pub fn fail_with_fix(&self, cause: impl fmt::Display, fix: impl fmt::Display) {
+        self.set(Some(Problem {
+            check: self.name.to_owned(),
+            cause: cause.to_string(),
+            fix: fix.to_string(),
+        }));
+    }
+
+    /// Passes or fails by the outcome of one round of work.
+    pub fn record<T, E: fmt::Display>(&self, outcome: &Result<T, E>) {
+        match outcome {
+            Ok(_) => self.pass(),
+            Err(error) => self.fail(format_args!("{error:#}")),
+        }
+    }
+
+    /// Logs changes only, so a part may report every second.
+    fn set(&self, now: Option<Problem>) {
+        let check = self.name;
+        self.health.0.send_if_modified(|checks| {
+            let before = checks.insert(check, now.clone()).flatten();
+            match (&before, &now) {
+                (Some(_), None) => tracing::info!(check, "health check passes again"),
+                (None, Some(Problem { cause, fix, .. })) => {
+                    tracing::warn!(check, cause, fix, "health check failed");
+                }
+                _ => {}
+            }
+            before != now
+        });
+    }
+}
+
+/// An error with its sources, as one line. A source that the text already holds is left out.
+pub fn describe(error: &dyn Error) -> String {
+    let sources = std::iter::successors(error.source(), |&error| error.source());
+    sources.fold(error.to_string(), |text, source| {
+        let source = source.to_string();
+        match text.contains(&source) {
+            true => text,
+            false => format!("{text}: {source}"),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_problem_shows_with_its_fix_until_the_check_passes() {
+        let health = Health::default();
+        let disk = health.check("disk", "free some space");
+        assert!(health.changed_from(&[]).now_or_never().is_none());
+
+        disk.fail("0 bytes are free");
+        // A part that starts again does not hide what it reported.
+        let again = health.check("disk", "free some space");
+        let shown: Vec<_> = health.problems().iter().map(Problem::to_string).collect();
+        assert_eq!(shown, ["disk: 0 bytes are free. Fix: free some space"]);
+        assert!(health.changed_from(&[]).now_or_never().is_some());
+
+        again.pass();
+        assert_eq!(health.checks(), [("disk", None)]);
+    }
+}

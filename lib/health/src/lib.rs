@@ -1,0 +1,10 @@
+//! Whether the parts of a process work, and if not, why and what to do. The counterpart of upstream's `healthz` package.
+//!
+//! A part reports to a [`Check`], is asked by [`Check::probe`], or runs under [`Check::supervise`]. `/readyz`, `/healthz`,
+//! `xebec status` and a Node's conditions only read what was reported, so a part that hangs cannot hang them.
+
+mod check;
+mod probe;
+mod supervise;
+
+pub use check::{Check, Health, Problem, describe};

@@ -1,0 +1,41 @@
+//! Checks that are asked on a timer. A probe that hangs fails.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::Check;
+
+impl Check {
+    /// Runs `probe` now and `period` after each end, and reports its outcome. Never returns.
+    pub async fn probe<F, E>(&self, period: Duration, limit: Duration, mut probe: impl FnMut() -> F)
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        loop {
+            match timeout(limit, probe()).await {
+                Ok(outcome) => self.record(&outcome),
+                Err(_) => self.fail(format_args!("no response within {limit:?}")),
+            }
+            sleep(period).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Health;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_that_hangs_fails() {
+        let health = Health::default();
+        let check = health.check("runtime", "restart it");
+        let second = Duration::from_secs(1);
+        let probe = check.probe(second, second, std::future::pending::<Result<(), &str>>);
+        assert!(timeout(2 * second, probe).await.is_err());
+        assert_eq!(health.problems()[0].cause, "no response within 1s");
+    }
+}

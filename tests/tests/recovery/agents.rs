@@ -1,0 +1,1 @@
+//! Agents start without a master, and a node is one machine.

@@ -1,0 +1,1 @@
+//! Masters whose disks have no bytes or inodes left.

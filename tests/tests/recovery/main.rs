@@ -1,0 +1,8 @@
+//! A cluster that is left alone comes back by itself, and shows while it has not. Each test has hosts of its own; needs root.
+
+mod agents;
+mod full_disks;
+mod masters;
+mod network;
+mod restore;
+mod runtime;

@@ -1,0 +1,1 @@
+//! Masters whose clocks and addresses change, and what their health says.

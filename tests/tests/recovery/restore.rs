@@ -1,0 +1,1 @@
+//! Restore and reset, with nodes that keep running.

@@ -1,0 +1,1 @@
+//! The container runtime is killed or replaced, and its disk loses power.
