@@ -10,6 +10,7 @@ mod config;
 mod connections;
 mod container_config;
 mod container_resources;
+mod container_runtime;
 mod containerd;
 mod cri;
 mod dispatch;

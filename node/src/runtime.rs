@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use k8s_cri::v1::{CgroupDriver, StatusResponse};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
@@ -19,18 +18,16 @@ use crate::abilities::Abilities;
 use crate::admission::Allowlist;
 use crate::allocation::Allocations;
 use crate::api;
-use crate::cgroups::{Cgroups, Driver};
+use crate::cgroups::Cgroups;
 use crate::config::AgentConfig;
 use crate::container_resources::Kernel;
-use crate::containerd::{Containerd, ContainerdConfig};
-use crate::cri::Cri;
+use crate::container_runtime::{Runtime, cgroup_driver};
 use crate::dispatch::Pods;
 use crate::enroll::Enrolled;
 use crate::error::AgentError;
 use crate::events::Recorder;
 use crate::fieldref::NodeFields;
-use crate::images::{self, ImagesConfig};
-use crate::network::{ServiceCache, prepare_namespaces};
+use crate::network::ServiceCache;
 use crate::node::{self, Heartbeat, Machine, allocatable, register, renew};
 use crate::objects::Objects;
 use crate::pod::status::NodeFacts;
@@ -44,10 +41,6 @@ use crate::user_ids::UserIds;
 use crate::volumes::{self, ImageVolumes, LocalVolumes, Volumes};
 use crate::{healthz, kernel_settings, known_servers, log_rotation, pleg, server};
 
-/// How long the runtime may take to answer for the first time.
-const RUNTIME_START_LIMIT: Duration = Duration::from_secs(60);
-/// What containerd says between its first connection and the end of its start.
-const STARTING: &str = "server is not initialized yet";
 /// How long the agent's tasks may take to end.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
@@ -195,94 +188,9 @@ fn start_node(
     let contact = shared.self_fence.clone();
     tasks.spawn(renew(client.clone(), node, contact, back, stop.clone()));
     tasks.spawn(heartbeat.run(stop.clone()));
-    let own = runtime.owned.is_some();
+    let own = runtime.is_own();
     tasks.spawn(network::follow(shared.clone(), own, stop.clone()));
-    if let Some(images) = runtime.images() {
-        let stop = stop.clone();
-        tasks.spawn(async move {
-            if let Err(error) = images::watch(images, stop).await {
-                tracing::warn!(%error, "image archives are not watched");
-            }
-        });
-    }
-}
-
-/// The container runtime: somebody else's, or our own.
-struct Runtime {
-    endpoint: String,
-    cri: Cri,
-    owned: Option<(Containerd, ImagesConfig)>,
-    version: k8s_cri::v1::VersionResponse,
-}
-
-impl Runtime {
-    async fn start(config: &AgentConfig) -> Result<Runtime, AgentError> {
-        let failed = |endpoint: &str, message: String| AgentError::Runtime {
-            endpoint: endpoint.into(),
-            message,
-        };
-        if let Err(error) = prepare_namespaces() {
-            tracing::warn!(error, "pods may not end after `ip netns add`");
-        }
-        let (endpoint, owned) = match &config.container_runtime_endpoint {
-            Some(endpoint) => (endpoint.clone(), None),
-            None => {
-                let own = ContainerdConfig {
-                    agent_dir: config.data_dir.clone(),
-                    sandbox_image: images::PAUSE_IMAGE.to_string(),
-                };
-                let containerd = Containerd::start(&own)
-                    .await
-                    .map_err(|e| failed("containerd", e.to_string()))?;
-                let images = ImagesConfig {
-                    agent_dir: config.data_dir.clone(),
-                    containerd: containerd.address(),
-                };
-                images::import_pause(&images)
-                    .await
-                    .map_err(|e| failed(&containerd.endpoint(), e.to_string()))?;
-                (containerd.endpoint(), Some((containerd, images)))
-            }
-        };
-        let cri = Cri::new(&endpoint);
-        let answer = tokio::time::timeout(RUNTIME_START_LIMIT, first_answer(&cri)).await;
-        let version = answer.map_err(|_| failed(&endpoint, "did not answer in time".into()))?;
-        let version = version.map_err(|e| failed(&endpoint, e.message().to_string()))?;
-        Ok(Runtime {
-            endpoint,
-            cri,
-            owned,
-            version,
-        })
-    }
-
-    fn images(&self) -> Option<ImagesConfig> {
-        self.owned.as_ref().map(|(_, images)| images.clone())
-    }
-
-    async fn detach(self) {
-        if let Some((containerd, _)) = self.owned {
-            containerd.detach().await;
-        }
-        tracing::debug!(
-            endpoint = self.endpoint,
-            "left the container runtime running"
-        );
-    }
-}
-
-async fn first_answer(cri: &Cri) -> Result<k8s_cri::v1::VersionResponse, tonic::Status> {
-    loop {
-        match cri.version().await {
-            Err(status)
-                if status.code() == tonic::Code::Unavailable
-                    || status.message().contains(STARTING) =>
-            {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            other => return other,
-        }
-    }
+    runtime.spawn_tasks(tasks, stop);
 }
 
 async fn build_shared(
@@ -383,29 +291,4 @@ fn has_app_armor() -> bool {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     Path::new("/sys/kernel/security/apparmor").exists()
         && enabled.is_ok_and(|text| text.starts_with('Y'))
-}
-
-/// Who makes cgroups, as the runtime says; containerd before 2.0 says it in its own configuration only.
-async fn cgroup_driver(cri: &Cri, status: &StatusResponse) -> Driver {
-    if let Ok(answer) = cri.runtime_config().await
-        && let Some(linux) = answer.linux
-    {
-        return match linux.cgroup_driver() {
-            CgroupDriver::Systemd => Driver::Systemd,
-            CgroupDriver::Cgroupfs => Driver::Cgroupfs,
-        };
-    }
-    let config: serde_json::Value = status
-        .info
-        .get("config")
-        .and_then(|c| serde_json::from_str(c).ok())
-        .unwrap_or_default();
-    let systemd = config
-        .pointer("/containerd/runtimes/runc/options/SystemdCgroup")
-        .and_then(|v| v.as_bool());
-    if systemd == Some(true) {
-        Driver::Systemd
-    } else {
-        Driver::Cgroupfs
-    }
 }
