@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use k8s_cri::v1::{CgroupDriver, StatusResponse};
+use health::Health;
+use k8s_cri::v1::{CgroupDriver, StatusResponse, VersionResponse};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -12,102 +13,72 @@ use crate::containerd::{Containerd, ContainerdConfig};
 use crate::cri::Cri;
 use crate::error::AgentError;
 use crate::images::{self, ImagesConfig};
+use crate::log_rotation;
 use crate::network::prepare_namespaces;
-
-/// How long the runtime may take to answer for the first time.
-const RUNTIME_START_LIMIT: Duration = Duration::from_secs(60);
-/// What containerd says between its first connection and the end of its start.
-const STARTING: &str = "server is not initialized yet";
 
 /// The container runtime: somebody else's, or our own.
 pub(crate) struct Runtime {
-    endpoint: String,
     pub(crate) cri: Cri,
-    owned: Option<(Containerd, ImagesConfig)>,
-    pub(crate) version: k8s_cri::v1::VersionResponse,
+    own: Option<ContainerdConfig>,
+    health: Health,
 }
 
 impl Runtime {
-    pub(crate) async fn start(config: &AgentConfig) -> Result<Runtime, AgentError> {
-        let failed = |endpoint: &str, message: String| AgentError::Runtime {
-            endpoint: endpoint.into(),
-            message,
+    /// Starts nothing yet.
+    pub(crate) fn new(config: &AgentConfig) -> Result<Runtime, AgentError> {
+        let socket = config.data_dir.join("containerd/containerd.sock");
+        let own = ContainerdConfig {
+            agent_dir: config.data_dir.clone(),
+            sandbox_image: images::PAUSE_IMAGE.to_string(),
         };
-        if let Err(error) = prepare_namespaces() {
-            tracing::warn!(error, "pods may not end after `ip netns add`");
-        }
-        let (endpoint, owned) = match &config.container_runtime_endpoint {
-            Some(endpoint) => (endpoint.clone(), None),
-            None => {
-                let own = ContainerdConfig {
-                    agent_dir: config.data_dir.clone(),
-                    sandbox_image: images::PAUSE_IMAGE.to_string(),
-                };
-                let containerd = Containerd::start(&own)
-                    .await
-                    .map_err(|e| failed("containerd", e.to_string()))?;
-                let images = ImagesConfig {
-                    agent_dir: config.data_dir.clone(),
-                    containerd: containerd.address(),
-                };
-                images::import_pause(&images)
-                    .await
-                    .map_err(|e| failed(&containerd.endpoint(), e.to_string()))?;
-                (containerd.endpoint(), Some((containerd, images)))
-            }
+        let (cri, own) = match &config.container_runtime_endpoint {
+            Some(endpoint) => (Cri::new(endpoint), None),
+            None => (Cri::new(&socket.to_string_lossy()), Some(own)),
         };
-        let cri = Cri::new(&endpoint);
-        let answer = tokio::time::timeout(RUNTIME_START_LIMIT, first_answer(&cri)).await;
-        let version = answer.map_err(|_| failed(&endpoint, "did not answer in time".into()))?;
-        let version = version.map_err(|e| failed(&endpoint, e.message().to_string()))?;
-        Ok(Runtime {
-            endpoint,
-            cri,
-            owned,
-            version,
-        })
+        let health = config.health.clone();
+        Ok(Runtime { cri, own, health })
     }
 
     /// Whether the agent runs containerd itself.
     pub(crate) fn is_own(&self) -> bool {
-        self.owned.is_some()
+        self.own.is_some()
     }
 
-    /// Starts what looks after the runtime's images.
+    /// Starts containerd and what looks after it. Containers keep running after `stop`.
     pub(crate) fn spawn_tasks(&self, tasks: &TaskTracker, stop: &CancellationToken) {
-        if let Some((_, images)) = &self.owned {
-            let (images, stop) = (images.clone(), stop.clone());
-            tasks.spawn(async move {
-                if let Err(error) = images::watch(images, stop).await {
-                    tracing::warn!(%error, "image archives are not watched");
-                }
-            });
+        if let Err(error) = prepare_namespaces() {
+            tracing::warn!(error, "pods may not end after `ip netns add`");
+        }
+        tasks.spawn(log_rotation::run(self.cri.clone(), stop.clone()));
+        if let Some(own) = self.own.clone() {
+            let (check, stop) = (self.health.check("runtime", "see the log"), stop.clone());
+            tasks.spawn(check.supervise(stop.clone(), move || run(own.clone(), stop.clone())));
         }
     }
 
-    pub(crate) async fn detach(self) {
-        if let Some((containerd, _)) = self.owned {
-            containerd.detach().await;
+    /// Waits until the runtime responds.
+    pub(crate) async fn ready(&self) -> VersionResponse {
+        loop {
+            if let Ok(version) = self.cri.version().await {
+                return version;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        tracing::debug!(
-            endpoint = self.endpoint,
-            "left the container runtime running"
-        );
     }
 }
 
-async fn first_answer(cri: &Cri) -> Result<k8s_cri::v1::VersionResponse, tonic::Status> {
-    loop {
-        match cri.version().await {
-            Err(status)
-                if status.code() == tonic::Code::Unavailable
-                    || status.message().contains(STARTING) =>
-            {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            other => return other,
-        }
-    }
+async fn run(own: ContainerdConfig, stop: CancellationToken) -> Result<(), String> {
+    let containerd = Containerd::start(&own).await.map_err(|e| e.to_string())?;
+    let images = ImagesConfig {
+        agent_dir: own.agent_dir,
+        containerd: containerd.address(),
+    };
+    let outcome = match images::import_pause(&images).await {
+        Ok(()) => images::watch(images, stop).await,
+        Err(error) => Err(error),
+    };
+    containerd.detach().await;
+    outcome.map_err(|e| e.to_string())
 }
 
 /// Who makes cgroups, as the runtime says; containerd before 2.0 says it in its own configuration only.

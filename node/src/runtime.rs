@@ -39,7 +39,7 @@ use crate::shared::{HostPorts, Shared};
 use crate::tunnel::{self, PodPlaces};
 use crate::user_ids::UserIds;
 use crate::volumes::{self, ImageVolumes, LocalVolumes, Volumes};
-use crate::{healthz, kernel_settings, known_servers, log_rotation, pleg, server};
+use crate::{healthz, kernel_settings, known_servers, pleg, server};
 
 /// How long the agent's tasks may take to end.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
@@ -78,14 +78,10 @@ async fn run_agent(
     let local_volumes = LocalVolumes::open(&config).await;
     let local_volumes = local_volumes.map_err(AgentError::volumes(&config.data_dir))?;
     let config = Arc::new(config);
-    let started = async {
-        tokio::try_join!(
-            Runtime::start(&config),
-            register(client.clone(), &config, &machine)
-        )
-    };
-    let (runtime, node) = tokio::select! {
-        started = started => started?,
+    let runtime = Runtime::new(&config)?;
+    runtime.spawn_tasks(&tasks, &stop);
+    let node = tokio::select! {
+        node = register(client.clone(), &config, &machine) => node?,
         () = shutdown.cancelled() => return Ok(()),
     };
     let services = ServiceCache::start(client.clone(), stop.clone());
@@ -126,7 +122,6 @@ async fn run_agent(
     if ended.is_err() {
         tracing::warn!("some of the node agent's tasks did not end in time");
     }
-    runtime.detach().await;
     Ok(())
 }
 
@@ -142,7 +137,6 @@ fn start_pods(
     let pods = Pods::new(shared.clone(), stop.clone());
     tasks.spawn(pods.clone().run());
     tasks.spawn(pleg::run(runtime.cri.clone(), pods.clone(), stop.clone()));
-    tasks.spawn(log_rotation::run(runtime.cri.clone(), stop.clone()));
     pods
 }
 
@@ -190,7 +184,6 @@ fn start_node(
     tasks.spawn(heartbeat.run(stop.clone()));
     let own = runtime.is_own();
     tasks.spawn(network::follow(shared.clone(), own, stop.clone()));
-    runtime.spawn_tasks(tasks, stop);
 }
 
 async fn build_shared(
@@ -216,8 +209,9 @@ async fn build_shared(
         cpu: signed(cpu_millis),
         memory: signed(memory_bytes),
     };
+    let version = runtime.ready().await;
     let status = runtime.cri.status(true).await.unwrap_or_default();
-    let name = &runtime.version.runtime_name;
+    let name = &version.runtime_name;
     let image_volumes = ImageVolumes::new(volumes.pods_dir(), &runtime.cri, name, &status);
     let cgroups = Cgroups::detect(cgroup_driver(&runtime.cri, &status).await);
     let pulls = config.data_dir.join("image-pulls");
@@ -251,7 +245,7 @@ async fn build_shared(
         },
         facts: NodeFacts {
             host_ips: host_ips.clone(),
-            runtime_name: runtime.version.runtime_name.clone(),
+            runtime_name: version.runtime_name.clone(),
         },
         node_fields: NodeFields {
             host_ips,
