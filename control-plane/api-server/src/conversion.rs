@@ -9,9 +9,9 @@ mod webhook;
 
 use std::sync::Arc;
 
-use api_machinery::ObjectMutExt;
+use api_machinery::{ObjectMutExt, Status};
 use serde_json::Value;
-use structural::Version;
+use structural::{Definition, Version};
 
 pub(crate) use autoscaling::drop_annotations_for_fields;
 pub(crate) use webhook::Converter;
@@ -24,6 +24,33 @@ pub(crate) enum Conversion {
         served: Arc<Version>,
         stored: Arc<Version>,
     },
+}
+
+/// All versions of a custom resource, served or not.
+pub(crate) struct CustomVersions {
+    pub definition: Arc<Definition>,
+    /// `None` for the conversion strategy `None`.
+    pub converter: Option<Arc<Converter>>,
+}
+
+impl CustomVersions {
+    pub fn find(&self, api_version: &str) -> Option<&Arc<Version>> {
+        let mut versions = self.definition.versions.iter();
+        versions.find(|version| *version.api_version == *api_version)
+    }
+
+    /// Objects as the webhook converts them: neither pruned nor defaulted.
+    ///
+    /// # Errors
+    /// Those of the webhook.
+    pub async fn convert(&self, objects: Vec<Value>, to: &str) -> Result<Vec<Value>, Status> {
+        match (&self.converter, self.find(to)) {
+            (Some(converter), Some(version)) => converter.convert(objects, version).await,
+            _ => Err(Status::internal_error(format!(
+                "no webhook converts to {to}"
+            ))),
+        }
+    }
 }
 
 /// Both ways of a built-in kind.

@@ -6,6 +6,7 @@ mod health;
 mod openapi;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_machinery::Status;
 use http::StatusCode;
@@ -17,6 +18,9 @@ use crate::core::Core;
 use crate::negotiate::{Accepted, Forms};
 use crate::plugin::{Extension, ExtensionRequest};
 use crate::{aggregation, reach};
+
+/// How long discovery waits to learn of CRDs that other servers have stored.
+const DISCOVERY_CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
 
 type Handler = fn(&Core, &Context, &str) -> Result<Answer, Status>;
 
@@ -71,7 +75,8 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<A
         ..cx
     };
     if path.starts_with("/api") || path.starts_with("/openapi") {
-        // Who has seen a definition finds what it defines.
+        // Who has seen a CRD on any server finds what it defines. Without a quorum, discovery shows what is known.
+        let _ = tokio::time::timeout(DISCOVERY_CATCH_UP_LIMIT, core.caches.catch_up()).await;
         core.serving.settle(&core.caches).await?;
     }
     for (prefix, handler) in TABLE {

@@ -34,6 +34,7 @@ struct Noted {
     annotations: BTreeMap<String, String>,
     audited: Audited,
     empty: Vec<EmptyField>,
+    has_written: bool,
 }
 
 impl Notes {
@@ -44,6 +45,20 @@ impl Notes {
 
     pub(crate) fn empty_fields(&self) -> Vec<EmptyField> {
         self.0.lock().empty.clone()
+    }
+
+    /// Remembers that the request has changed the store.
+    pub(crate) fn written(&self) {
+        self.0.lock().has_written = true;
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        self.0.lock().has_written
+    }
+
+    /// For a request that starts again.
+    pub(crate) fn forget_warnings(&self) {
+        self.0.lock().warnings.clear();
     }
 
     /// Adds a sentence for the user, sent as a `Warning` header.

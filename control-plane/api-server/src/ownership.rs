@@ -3,6 +3,8 @@
 //! Ownership is tracked from an object's first write on. Objects that were stored without owners, by older versions, are tracked
 //! from their first server-side apply on.
 
+mod versions;
+
 use api_machinery::{
     ApplyError, FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, StatusCause,
     Timestamp, format_time, reset_fields,
@@ -13,6 +15,8 @@ use serde_json::Value;
 use crate::answer::Context;
 use crate::resource::Resource;
 use crate::types::Author;
+
+pub(crate) use versions::{Conversions, ManagerVersions};
 
 const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
 
@@ -30,7 +34,7 @@ fn manager(cx: &Context) -> &str {
 
 /// A new object with its first owner.
 pub(crate) fn created(cx: &Context, resource: &Resource, object: Value) -> Value {
-    as_author(cx, resource, |author| {
+    as_author(cx, resource, None, |author| {
         resource.types.track(author, None, object)
     })
 }
@@ -39,6 +43,7 @@ pub(crate) fn created(cx: &Context, resource: &Resource, object: Value) -> Value
 pub(crate) fn track(
     cx: &Context,
     resource: &Resource,
+    conversions: &Conversions,
     current: &Value,
     mut object: Value,
 ) -> Value {
@@ -47,15 +52,25 @@ pub(crate) fn track(
         object.remove_field(&MANAGED_FIELDS);
         return object;
     }
-    as_author(cx, resource, |author| {
+    as_author(cx, resource, Some(conversions), |author| {
         resource.types.track(author, Some(current), object)
     })
 }
 
 /// Does something as who writes through this request.
-fn as_author<T>(cx: &Context, resource: &Resource, act: impl FnOnce(&Author<'_>) -> T) -> T {
+fn as_author<T>(
+    cx: &Context,
+    resource: &Resource,
+    conversions: Option<&Conversions>,
+    act: impl FnOnce(&Author<'_>) -> T,
+) -> T {
     act(&Author {
-        object_type: (),
+        versions: conversions.map(|conversions| ManagerVersions {
+            resource,
+            conversions,
+            namespace: &cx.info.namespace,
+            name: &cx.info.name,
+        }),
         api_version: &resource.api_version,
         manager: manager(cx),
         subresource: &cx.info.subresource,
@@ -71,6 +86,7 @@ fn as_author<T>(cx: &Context, resource: &Resource, act: impl FnOnce(&Author<'_>)
 pub(crate) fn merge(
     cx: &Context,
     resource: &Resource,
+    conversions: &Conversions,
     current: Option<&Value>,
     config: &Value,
 ) -> Result<Value, Status> {
@@ -80,7 +96,7 @@ pub(crate) fn merge(
         return Err(Status::invalid("meta.k8s.io", "PatchOptions", "", &[error]));
     }
     let force = cx.query.force == Some(true);
-    let applied = as_author(cx, resource, |author| {
+    let applied = as_author(cx, resource, Some(conversions), |author| {
         resource.types.apply(author, current, config, force)
     });
     let applied =

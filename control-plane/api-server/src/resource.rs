@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::cache::{CachedObject, Caches, KindCache};
-use crate::conversion::{Conversion, conversion_for};
+use crate::conversion::{Conversion, CustomVersions, conversion_for};
 use crate::core::Core;
 use crate::definitions::{Standing, View, renewed};
 use crate::errors::from_feed;
@@ -36,6 +36,8 @@ pub(crate) struct Resource {
     pub stored_type: Option<TypeId>,
     /// For a custom resource how its definition stands.
     pub definition: Option<Arc<Standing>>,
+    /// For a custom resource all its versions.
+    pub versions: Option<Arc<CustomVersions>>,
 }
 
 impl Resource {
@@ -60,6 +62,7 @@ impl Resource {
                 &kind.kind,
             ),
             definition: None,
+            versions: None,
         }
     }
 
@@ -114,6 +117,15 @@ impl Resource {
             }
             _ => crate::write::encode(object),
         }
+    }
+
+    /// Whether the cache has an object as it is in the store. A custom resource may be converted, or adapted to a CRD that is
+    /// newer than its last write.
+    pub fn is_cached_as_stored(&self, object: &CachedObject) -> bool {
+        self.definition.as_ref().is_none_or(|definition| {
+            let is_converted = self.view.is_some() || self.conversion.is_some();
+            !is_converted && object.revision > definition.revision()
+        })
     }
 
     /// Objects that were read from the store, in the form in which they would lie in the cache.

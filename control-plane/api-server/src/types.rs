@@ -7,15 +7,17 @@ mod place;
 use std::sync::Arc;
 
 use api_machinery::{
-    ApplyError, DecodeError, EmptyField, Form, ObjectType, Schema, StrategicMergeError,
-    StrictError, TypeId, Writer, apply, apply_defaults, decode_telling, merge_configuration,
-    strategic_merge, update_managed_fields,
+    ApplyError, DecodeError, EmptyField, FieldSet, Form, ObjectType, Schema, StrategicMergeError,
+    StrictError, TypeId, Versions, Writer, apply, apply_defaults, decode_telling,
+    merge_configuration, strategic_merge, update_managed_fields,
 };
 use serde_json::Value;
 use structural::{Scale, Version};
 
+use crate::ownership::ManagerVersions;
 use crate::rules::Rules;
-use place::CustomType;
+
+pub(crate) use place::CustomType;
 
 /// See the module's documentation.
 #[derive(Clone)]
@@ -26,7 +28,15 @@ pub(crate) enum Types {
 }
 
 /// Who writes, for the ownership of fields: a [`Writer`] that does not name the type.
-pub(crate) type Author<'a> = Writer<'a, ()>;
+pub(crate) struct Author<'a> {
+    pub api_version: &'a str,
+    pub manager: &'a str,
+    pub subresource: &'a str,
+    pub reset: &'a FieldSet,
+    pub now: &'a str,
+    /// `None` for a new object.
+    pub versions: Option<ManagerVersions<'a>>,
+}
 
 impl Types {
     pub fn built_in(id: Option<TypeId>, rules: &'static dyn Rules) -> Self {
@@ -143,7 +153,10 @@ impl Types {
     }
 }
 
-fn typed<'a, T: ObjectType>(author: &Author<'a>, object_type: T) -> Writer<'a, T> {
+fn typed<'a, T: ObjectType>(author: &'a Author<'a>, object_type: T) -> Writer<'a, T>
+where
+    ManagerVersions<'a>: Versions<T>,
+{
     Writer {
         object_type,
         api_version: author.api_version,
@@ -151,5 +164,6 @@ fn typed<'a, T: ObjectType>(author: &Author<'a>, object_type: T) -> Writer<'a, T
         subresource: author.subresource,
         reset: author.reset,
         now: author.now,
+        versions: author.versions.as_ref().map(|v| v as &dyn Versions<T>),
     }
 }

@@ -2,6 +2,7 @@
 
 mod apply;
 mod create;
+mod custom;
 mod delete;
 mod delete_collection;
 mod delete_steps;
@@ -48,12 +49,9 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<A
     if has_route(&resource.kind, &cx.info) && !pipeline::has_own_form(&cx.info) {
         accepted?;
     }
-    if let Some(warning) = resource.types.deprecation() {
-        cx.warn(warning);
-    }
     let mut answer = match &resource.definition {
         None => run_on(core, &cx, &resource, body).await?,
-        Some(_) => Box::pin(run_on_custom(core, &cx, resource, body)).await?,
+        Some(_) => Box::pin(custom::run(core, &cx, resource, body)).await?,
     };
     pipeline::add_warnings(&mut answer, &cx.notes.warnings());
     Ok(answer)
@@ -93,6 +91,9 @@ async fn run_on(
     resource: &Resource,
     body: RequestBody,
 ) -> Result<Answer, Status> {
+    if let Some(warning) = resource.types.deprecation() {
+        cx.warn(warning);
+    }
     if !has_route(&resource.kind, &cx.info) {
         return Err(Status::no_such_path());
     }
@@ -100,28 +101,6 @@ async fn run_on(
         true => run_verb(core, cx, resource, body).await,
         false => Box::pin(subresources::run(core, cx, resource, body)).await,
     }
-}
-
-/// Times that a request is begun anew because its definition changed.
-const DEFINITIONS_LIMIT: usize = 5;
-
-/// Runs a request for a custom resource. A refusal counts only if the definition is still the one that it follows.
-async fn run_on_custom(
-    core: &Core,
-    cx: &Context,
-    mut resource: Arc<Resource>,
-    body: RequestBody,
-) -> Result<Answer, Status> {
-    let body = body.read().await?;
-    for _ in 1..DEFINITIONS_LIMIT {
-        let outcome = run_on(core, cx, &resource, RequestBody::Ready(body.clone())).await;
-        let definition = resource.definition.as_ref();
-        if outcome.is_ok() || !definition.is_some_and(|d| d.is_outdated()) {
-            return outcome;
-        }
-        resource = find(core, &cx.info).await?;
-    }
-    run_on(core, cx, &resource, RequestBody::Ready(body)).await
 }
 
 /// Whether a path of this form leads to the kind. Rights in a namespace were enough to get here, so that nothing but what

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, ObjectMutExt, Status, parse_stored};
+use api_machinery::{ObjectExt, ObjectMutExt, Status, parse_stored, same};
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -66,6 +66,22 @@ pub(crate) fn decode(stored: &[u8]) -> Result<Value, Status> {
 fn storage_key(resource: &Resource, key: &str) -> Result<Bytes, Status> {
     let cache = resource.stored("write")?;
     Ok([&cache.prefix, key].concat().into())
+}
+
+/// Whether the store holds `value` for an object already. The order of fields does not count.
+pub(crate) async fn is_stored(
+    core: &Core,
+    resource: &Resource,
+    object: &CachedObject,
+    value: &[u8],
+) -> Result<bool, Status> {
+    let key = storage_key(resource, &object.key)?;
+    match core.store.get(&key).await.map_err(from_store)?.0 {
+        Some(entry) if entry.mod_revision == object.revision => {
+            Ok(entry.value == value || same(&decode(&entry.value)?, &decode(value)?))
+        }
+        _ => Ok(false),
+    }
 }
 
 /// Puts an object that is at `expected` (0: does not exist).
@@ -152,7 +168,11 @@ async fn commit(
         otherwise: vec![Op::Get { key }],
         fence: cx.fence.clone(),
     };
-    core.store.txn(txn).await.map_err(from_store)
+    let result = core.store.txn(txn).await.map_err(from_store)?;
+    if result.succeeded {
+        cx.notes.written();
+    }
+    Ok(result)
 }
 
 fn failed(key: &str, expected: Revision, found: Option<crate::store::Entry>) -> Outcome {

@@ -26,6 +26,8 @@ mod server;
 mod shutdown;
 #[path = "api/stored.rs"]
 mod stored;
+#[path = "api/versions.rs"]
+mod versions;
 #[path = "api/webhooks.rs"]
 mod webhooks;
 

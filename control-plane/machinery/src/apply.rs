@@ -14,6 +14,7 @@ mod reset;
 mod shape;
 mod track;
 mod updater;
+mod versions;
 mod walk;
 
 use serde_json::{Map, Value};
@@ -23,6 +24,7 @@ pub use path::{PathElement, Scalar};
 pub use reset::reset_fields;
 pub use shape::{Node, Place, Shape, keyed_element, set_element};
 pub use track::update_managed_fields;
+pub use versions::{OtherVersion, Versions};
 
 use crate::schema::{Form, Schema, TypeId, decode};
 use crate::status::go_json;
@@ -71,7 +73,7 @@ impl ObjectType for TypeId {
 }
 
 /// Who writes what, and when.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Writer<'a, T> {
     /// The object's type in the version of the request.
     pub object_type: T,
@@ -86,6 +88,8 @@ pub struct Writer<'a, T> {
     pub reset: &'a FieldSet,
     /// RFC 3339 in whole seconds, UTC.
     pub now: &'a str,
+    /// `None` where all versions have the same fields.
+    pub versions: Option<&'a dyn Versions<T>>,
 }
 
 /// A field that an apply would change and another manager owns.
@@ -230,13 +234,6 @@ pub fn merge_configuration(
     merge::merge(node, live, config).map_err(|error| format!("failed to merge patch: {error}"))
 }
 
-fn updater<'a, T: ObjectType>(writer: &Writer<'a, T>) -> Updater<'a, T::Place> {
-    Updater {
-        node: writer.object_type.root(),
-        reset: writer.reset,
-    }
-}
-
 fn try_apply(
     writer: &Writer<'_, impl ObjectType>,
     live: &Value,
@@ -245,14 +242,8 @@ fn try_apply(
     may_take: MayTake<'_>,
 ) -> Result<(Value, Managers), ApplyError> {
     let manager = Manager::new(writer.manager, true, writer.api_version, writer.subresource);
-    let (mut new, mut managers) = updater(writer).apply(
-        live,
-        config,
-        managers,
-        &manager,
-        writer.api_version,
-        may_take,
-    )?;
+    let (mut new, mut managers) =
+        Updater(writer).apply(live, config, managers, &manager, may_take)?;
     strip(&mut managers, &manager);
     let mut decoded = new.clone();
     // The merged object in the form of the live one tells whether anything changed.

@@ -27,8 +27,9 @@ mod table;
 mod time;
 
 pub use apply::{
-    ApplyError, Conflict, FieldSet, Node, ObjectType, PathElement, Place, Scalar, Shape, Writer,
-    apply, keyed_element, merge_configuration, reset_fields, set_element, update_managed_fields,
+    ApplyError, Conflict, FieldSet, Node, ObjectType, OtherVersion, PathElement, Place, Scalar,
+    Shape, Versions, Writer, apply, keyed_element, merge_configuration, reset_fields, set_element,
+    update_managed_fields,
 };
 pub use columns::ColumnSet;
 pub use discovery::{

@@ -67,6 +67,7 @@ fn writer<'a>(object: &'a Value, manager: &'a str, reset: &'a FieldSet) -> Write
         subresource: "",
         reset,
         now: "2026-01-01T00:00:00Z",
+        versions: None,
     }
 }
 

@@ -10,8 +10,9 @@ use structural::{Definition, Version, condition};
 
 use super::{Standing, View};
 use crate::cache::{CachedObject, Caches, KindCache};
-use crate::conversion::{Conversion, Converter};
+use crate::conversion::{Conversion, Converter, CustomVersions};
 use crate::resource::Resource;
+use crate::scope::Scope;
 use crate::strategy;
 use crate::types::Types;
 use crate::webhook::WebhookServers;
@@ -62,18 +63,21 @@ impl Defined {
             return defined;
         };
         let state = format!("{} {}", value.uid(), value.generation());
-        let resource = |version: &Arc<Version>| {
-            let kind = kind(&defined.definition, version, &stored, &state, &prefix);
-            defined.resource(kind, version, &stored)
-        };
         let converter = match &defined.definition.conversion {
             structural::Conversion::None => None,
             structural::Conversion::Webhook(webhook) => {
                 Some(Arc::new(Converter::new(webhook.clone(), webhooks)))
             }
         };
-        // Objects may lie in the store in versions that were stored before.
-        let is_plain = value.list(&["status", "storedVersions"]).len() <= 1;
+        let all = Arc::new(CustomVersions {
+            definition: defined.definition.clone(),
+            converter: converter.clone(),
+        });
+        let resource = |version: &Arc<Version>| {
+            let kind = kind(&defined.definition, version, &stored, &state, &prefix);
+            defined.resource(kind, version, &stored, &all)
+        };
+        let is_plain = converter.is_none() || defined.holds_only(&stored, value);
         let served = |version: &Arc<Version>| {
             let resource = resource(version);
             Arc::new(match &converter {
@@ -101,7 +105,26 @@ impl Defined {
         defined
     }
 
-    fn resource(&self, kind: Kind, version: &Arc<Version>, stored: &Arc<Version>) -> Resource {
+    /// Whether all objects are stored in this version. `status.storedVersions` may have been cut before that was so.
+    fn holds_only(&self, stored: &Version, definition: &Value) -> bool {
+        let is_in_version = |object: &Arc<CachedObject>| {
+            object.field("apiVersion").as_deref() == Some(&stored.api_version)
+        };
+        definition.list(&["status", "storedVersions"]).len() <= 1
+            && self
+                .cache
+                .all(&Scope::everything())
+                .iter()
+                .all(is_in_version)
+    }
+
+    fn resource(
+        &self,
+        kind: Kind,
+        version: &Arc<Version>,
+        stored: &Arc<Version>,
+        all: &Arc<CustomVersions>,
+    ) -> Resource {
         let conversion = (version.name != stored.name).then(|| Conversion::Custom {
             served: version.clone(),
             stored: stored.clone(),
@@ -117,6 +140,7 @@ impl Defined {
             strategy: &strategy::CUSTOM,
             types: Types::Custom(version.clone()),
             definition: Some(self.standing.clone()),
+            versions: Some(all.clone()),
         }
     }
 

@@ -46,11 +46,29 @@ impl Standing {
         self.is_outdated.load(Ordering::Acquire)
     }
 
+    /// The newest revision of the CRD that is known to define the same resources.
+    pub fn revision(&self) -> Revision {
+        self.revision.load(Ordering::Acquire)
+    }
+
     /// What must hold for a write.
     pub fn unchanged(&self) -> Compare {
         Compare::ModRevision {
             key: self.key.clone(),
-            revision: self.revision.load(Ordering::Acquire),
+            revision: self.revision(),
+        }
+    }
+
+    /// Waits until the newest state of this CRD in the cache is served. Changes of other CRDs cost no time.
+    ///
+    /// # Errors
+    /// 504 where this takes too long.
+    pub async fn settle(&self, core: &Core) -> Result<(), Status> {
+        let name = String::from_utf8_lossy(&self.key[PREFIX.len()..]);
+        let cached = core.caches.at_prefix(PREFIX).get(&name);
+        match cached.is_some_and(|cached| cached.revision == self.revision()) {
+            true => Ok(()),
+            false => core.serving.settle(&core.caches).await,
         }
     }
 

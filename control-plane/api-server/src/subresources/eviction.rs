@@ -138,7 +138,7 @@ async fn remove(
     if !options.dry_run {
         let wanted = options.resource_version.clone();
         let uid = options.uid.clone();
-        let change = |pod: &Value| {
+        let change = |pod: &Value, _: &_| {
             if wanted
                 .as_deref()
                 .is_some_and(|v| v != pod.resource_version())

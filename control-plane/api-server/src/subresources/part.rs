@@ -7,6 +7,7 @@ use serde_json::Value;
 use crate::answer::{Answer, Context};
 use crate::body::RequestBody;
 use crate::core::Core;
+use crate::ownership::Conversions;
 use crate::resource::Resource;
 use crate::rules::part_for;
 use crate::verbs::{self, UpdatePath};
@@ -41,9 +42,9 @@ pub(super) async fn run(
             let mut object = decoding::object(cx, resource, validation, &body)?;
             prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
             prepare::check_name(&object, &cx.info.name)?;
-            let change = |current: &Value| {
+            let change = |current: &Value, conversions: &Conversions| {
                 let object = path.narrowed(object.clone(), current);
-                Ok(ownership::track(cx, resource, current, object))
+                Ok(ownership::track(cx, resource, conversions, current, object))
             };
             verbs::update_object(core, cx, resource, path, &change, dry_run).await?
         }

@@ -12,7 +12,7 @@ use crate::body::RequestBody;
 use crate::core::Core;
 use crate::decoding::Expected;
 use crate::negotiate::media_type;
-use crate::ownership;
+use crate::ownership::{self, Conversions};
 use crate::render;
 use crate::resource::Resource;
 use crate::table;
@@ -48,7 +48,7 @@ pub(super) async fn run(
         true => Wanted::Patch(parse_merge_patch(&body)?),
         false => Wanted::Scale(virtuals::body_of(cx, &EXPECTED, &body)?),
     };
-    let change = |current: &Value| {
+    let change = |current: &Value, conversions: &Conversions| {
         let mut scale = match &wanted {
             Wanted::Scale(scale) => scale.clone(),
             Wanted::Patch(patch) => apply_merge_patch(&patched_scale(resource, current)?, patch),
@@ -57,7 +57,7 @@ pub(super) async fn run(
         // A patch may have put anything anywhere: a text must not count as no replicas.
         virtuals::typed(&EXPECTED, &mut scale)?;
         let object = changed(resource, current, &scale)?;
-        Ok(ownership::track(cx, resource, current, object))
+        Ok(ownership::track(cx, resource, conversions, current, object))
     };
     let path = UpdatePath::Body(&BODY);
     let json = verbs::update_object(core, cx, resource, path, &change, dry_run).await?;

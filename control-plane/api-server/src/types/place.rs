@@ -18,10 +18,10 @@ static METADATA: LazyLock<TypeId> = LazyLock::new(|| {
 
 /// The type of a custom resource's objects.
 #[derive(Clone, Copy)]
-pub(super) struct CustomType<'s>(pub &'s structural::Schema);
+pub(crate) struct CustomType<'s>(pub &'s structural::Schema);
 
 #[derive(Clone, Copy)]
-pub(super) enum CustomPlace<'s> {
+pub(crate) enum CustomPlace<'s> {
     Schema(structural::Place<'s>),
     BuiltIn(Node),
 }

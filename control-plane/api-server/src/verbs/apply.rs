@@ -12,6 +12,7 @@ use crate::body::RequestBody;
 use crate::core::Core;
 use crate::decoding::{self, Expected};
 use crate::options::FieldValidation;
+use crate::ownership::Conversions;
 use crate::resource::Resource;
 use crate::{ownership, prepare};
 
@@ -39,8 +40,8 @@ pub(super) async fn apply_object(
         kind: &resource.kind.kind,
     };
     let found: Mutex<Vec<StrictError>> = Mutex::default();
-    let merged = |current: Option<&Value>| {
-        let mut object = ownership::merge(cx, resource, current, &config)?;
+    let merged = |current: Option<&Value>, conversions: &Conversions| {
+        let mut object = ownership::merge(cx, resource, conversions, current, &config)?;
         if let (FieldValidation::Strict, Some(error)) = (validation, &repeated) {
             let why = format!("error strict decoding YAML: {error}");
             return Err(Status::bad_request(why));
@@ -56,8 +57,8 @@ pub(super) async fn apply_object(
         prepare::check_name(&object, &cx.info.name)?;
         Ok::<_, Status>(object)
     };
-    let change = |current: &Value| {
-        let mut object = merged(Some(current))?;
+    let change = |current: &Value, conversions: &Conversions| {
+        let mut object = merged(Some(current), conversions)?;
         if object.resource_version().is_empty() {
             object.set(&["metadata", "resourceVersion"], current.resource_version());
         }
@@ -66,7 +67,7 @@ pub(super) async fn apply_object(
     let outcome = match update_object(core, cx, resource, path, &change, dry_run).await {
         Err(status) if status.is_not_found() && cx.info.subresource.is_empty() => {
             super::create::require_create(core, cx)?;
-            let object = merged(None)?;
+            let object = merged(None, &Conversions::default())?;
             let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
             (StatusCode::CREATED, created)
         }

@@ -17,6 +17,7 @@ use crate::core::Core;
 use crate::decoding::{self, Expected};
 use crate::negotiate::media_type;
 use crate::options::FieldValidation;
+use crate::ownership::Conversions;
 use crate::resource::Resource;
 use crate::{ownership, prepare, render};
 
@@ -83,7 +84,7 @@ pub(crate) async fn patch_object(
         kind: &resource.kind.kind,
     };
     let found: Mutex<Vec<StrictError>> = Mutex::default();
-    let change = |current: &Value| {
+    let change = |current: &Value, conversions: &Conversions| {
         let mut object = patch.apply(resource, current)?;
         let mut empty = Vec::new();
         let refuse = |error: &DecodeError| match &patch {
@@ -105,7 +106,7 @@ pub(crate) async fn patch_object(
             object.set(&["metadata", "resourceVersion"], current.resource_version());
         }
         let object = path.narrowed(object, current);
-        Ok(ownership::track(cx, resource, current, object))
+        Ok(ownership::track(cx, resource, conversions, current, object))
     };
     let json = update_object(core, cx, resource, path, &change, dry_run).await?;
     decoding::report(cx, validation, &found.lock(), &expected)?;

@@ -12,6 +12,7 @@ use crate::answer::{Answer, Context};
 use crate::body::RequestBody;
 use crate::cache::CachedObject;
 use crate::core::Core;
+use crate::ownership::Conversions;
 use crate::plugin::{Operation, Settlement};
 use crate::resource::Resource;
 use crate::rules::Part;
@@ -55,8 +56,10 @@ impl UpdatePath {
     }
 }
 
-/// Makes the new object from the current one, both in the served version. Called again when others came first.
-pub(crate) type Change<'a> = &'a (dyn Fn(&Value) -> Result<Value, Status> + Send + Sync);
+/// Makes the new object from the current one, both in the served version. Called again when others came first, and when
+/// conversions that it asked for have arrived.
+pub(crate) type Change<'a> =
+    &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
 
 pub(super) async fn run(
     core: &Core,
@@ -77,7 +80,15 @@ pub(super) async fn run(
         let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
         return render::object(cx, resource, StatusCode::CREATED, created);
     }
-    let change = |current: &Value| Ok(ownership::track(cx, resource, current, object.clone()));
+    let change = |current: &Value, conversions: &Conversions| {
+        Ok(ownership::track(
+            cx,
+            resource,
+            conversions,
+            current,
+            object.clone(),
+        ))
+    };
     let updated = update_object(core, cx, resource, UpdatePath::Main, &change, dry_run).await?;
     render::object(cx, resource, StatusCode::OK, updated)
 }
@@ -163,22 +174,13 @@ async fn attempt_update(
         None => resource.parse(current),
     });
     let served_old = served(resource, &old);
-    let mut object = change(&served_old)?;
+    let mut object = Conversions::resolve(resource, |all| change(&served_old, all)).await?;
     check_versions(resource, &mut object, &old)?;
     let (mut object, settled) = match path {
         UpdatePath::Admitted => (stored(resource, object), Vec::new()),
         _ => {
-            judged(
-                core,
-                cx,
-                resource,
-                path,
-                dry_run,
-                object,
-                &old,
-                served_old.clone(),
-            )
-            .await?
+            let shown = served_old.clone();
+            judged(core, cx, resource, path, dry_run, object, &old, shown).await?
         }
     };
     if delete_steps::is_finished(resource, &object, &old) {
@@ -186,11 +188,15 @@ async fn attempt_update(
     }
     let mut companions = allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?;
     core.accompany(&mut companions, &settled)?;
-    if same(&object, &old) {
+    let looks_same = same(&object, &old);
+    if looks_same && resource.is_cached_as_stored(current) {
         return Ok(Outcome::Unchanged);
     }
     object.remove_field(&["metadata", "resourceVersion"]);
     let mut value = resource.encode(&object).await?;
+    if looks_same && Box::pin(write::is_stored(core, resource, current, &value)).await? {
+        return Ok(Outcome::Unchanged);
+    }
     if let Some((_, whole)) =
         apart.and_then(|(owners, _)| scan::replace_managed_fields(&value, owners))
     {
@@ -202,16 +208,8 @@ async fn attempt_update(
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
     }
-    write::put(
-        core,
-        cx,
-        resource,
-        &current.key,
-        current.revision,
-        value,
-        companions,
-    )
-    .await
+    let (key, revision) = (&current.key, current.revision);
+    write::put(core, cx, resource, key, revision, value, companions).await
 }
 
 /// The object as it will be stored, from the one that was asked for: changed and allowed by admission, prepared and checked.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::refused;
 use super::server::{Server, start, start_over};
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
 
 /// A definition with two versions, of which the second lacks a field.
@@ -382,4 +382,48 @@ async fn a_status_may_have_a_default_and_a_wrong_kind_is_an_error_of_the_object(
     let (code, message) = refused(server.post(GADGETS, &other).await);
     assert_eq!(code, 422, "{message}");
     assert!(message.contains("must be Gadget"), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_crd_holds_at_once_on_another_server_for_every_kind_of_request() {
+    let one = start().await;
+    let other = start_over(one.store.clone(), |_| Vec::new()).await;
+    let mut definition = gadgets();
+    define(&one, &definition).await;
+    let created = other.post(GADGETS, &gadget("a", json!({}))).await;
+    created.expect("created");
+    let object = format!("{GADGETS}/a");
+    for round in 0..20 {
+        let (field, short_name) = (format!("f{round}"), format!("g{round}"));
+        let schema = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+        schema["properties"]["spec"]["properties"][&field] =
+            json!({"type": "integer", "default": 1});
+        definition["spec"]["names"]["shortNames"] = json!([short_name]);
+        let path = format!("{DEFINITIONS}/gadgets.example.com");
+        let patch = json!({"spec": definition["spec"]});
+        one.merge(&path, &patch).await.expect("changed");
+        let new = gadget(&field, json!({&field: 2}));
+        let (answer, expected) = match round % 5 {
+            0 => (
+                other
+                    .post(&format!("{GADGETS}?fieldValidation=Strict"), &new)
+                    .await,
+                2,
+            ),
+            1 => (other.post(&format!("{GADGETS}?dryRun=All"), &new).await, 2),
+            2 => (other.merge(&object, &json!({"spec": {&field: 2}})).await, 2),
+            3 => (other.get(&object).await, 1),
+            _ => {
+                until(&one, &path, |crd| {
+                    let names = &crd.as_ref().expect("the CRD")["status"]["acceptedNames"];
+                    names["shortNames"] == json!([short_name])
+                })
+                .await;
+                let found = other.get("/apis/example.com/v1").await.expect("discovery");
+                assert_eq!(found["resources"][0]["shortNames"], json!([short_name]));
+                continue;
+            }
+        };
+        assert_eq!(answer.expect("taken")["spec"][&field], expected, "{round}");
+    }
 }

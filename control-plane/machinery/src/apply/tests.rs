@@ -47,6 +47,7 @@ impl Story {
             subresource,
             reset: &reset,
             now: &now,
+            versions: None,
         };
         act(&writer, self.live.as_ref())
     }

@@ -10,7 +10,9 @@ use super::compare::compare;
 use super::field_set::FieldSet;
 use super::managed::{self, Manager, Managers, Owned};
 use super::renewal::{Change, Touch};
-use super::{ApplyError, ObjectType, Writer, put_list, take_managed_fields, updater};
+use super::updater::Updater;
+use super::versions::OtherVersion;
+use super::{ApplyError, ObjectType, Writer, put_list, take_managed_fields};
 use crate::lookup::same;
 use crate::meta::ObjectExt;
 
@@ -93,7 +95,7 @@ fn after_update(
     }
     let is_known = matches!((&theirs, known), (Some(theirs), Some(known)) if same(theirs, known));
     if !is_known && let Some(managers) = told(writer, theirs.as_ref()) {
-        return encoded(tracked(writer, live, new, managers, writer.manager));
+        return updated(writer, live, new, managers);
     }
     let known = known?;
     let own = Manager::new(
@@ -107,10 +109,14 @@ fn after_update(
     let touch = |entry: &Value| touch(writer, live, new, entry);
     let touched = touch(mine.map_or(&Value::Null, |index| &entries[index]));
     let mut others = (0..).zip(entries).filter(|(index, _)| Some(*index) != mine);
-    let renews = touched == Touch::Own && others.all(|(_, entry)| touch(entry) == Touch::Foreign);
+    let is_foreign = |entry: &Value| {
+        let version = Updater(writer).version(entry.text(&["apiVersion"]));
+        matches!(version, OtherVersion::Same) && touch(entry) == Touch::Foreign
+    };
+    let renews = touched == Touch::Own && others.all(|(_, entry)| is_foreign(entry));
     if touched != Touch::Nothing && !renews {
         let managers = managed::decode(Some(known)).ok()?;
-        return encoded(tracked(writer, live, new, managers, writer.manager));
+        return updated(writer, live, new, managers);
     }
     // What the client sent is the same, and nobody else's.
     let mut list = theirs.filter(|_| is_known).unwrap_or_else(|| known.clone());
@@ -119,6 +125,32 @@ fn after_update(
         managed::sort(entries);
     }
     Some(list)
+}
+
+/// The list after an update. An update is not refused for its ownership: where a conversion fails, the fields of all
+/// managers are compared by their names in the request's version.
+fn updated<T: ObjectType>(
+    writer: &Writer<'_, T>,
+    live: &Value,
+    new: &Value,
+    managers: Managers,
+) -> Option<Value> {
+    let converts = |owned: &Owned| {
+        let version = Updater(writer).version(&owned.api_version);
+        matches!(version, OtherVersion::Converted(_))
+    };
+    let before = managers.values().any(converts).then(|| managers.clone());
+    let after = match (tracked(writer, live, new, managers, writer.manager), before) {
+        (Err(_), Some(managers)) => {
+            let unconverted = Writer {
+                versions: None,
+                ..*writer
+            };
+            tracked(&unconverted, live, new, managers, writer.manager)
+        }
+        (after, _) => after,
+    };
+    encoded(after)
 }
 
 /// What the write does to the fields of an entry of the list.
@@ -161,7 +193,7 @@ pub(super) fn tracked(
         writer.subresource,
     );
     let manager = Manager::new(name, false, writer.api_version, writer.subresource);
-    let mut managers = updater(writer).update(old, new, managers, &current, writer.api_version)?;
+    let mut managers = Updater(writer).update(old, new, managers, &current)?;
     strip(&mut managers, &current);
     if let Some(mut changed) = managers.remove(&current) {
         if let Some(before) = managers.remove(&manager) {
@@ -250,36 +282,37 @@ mod tests {
     }
 
     proptest! {
-        /// What is seen at a glance is what all fields of all managers say.
-        #[test]
-        fn the_quick_way_agrees_with_the_long_one(
-            writes in proptest::collection::vec(("[ab]", service()), 2..6),
-        ) {
-            let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");
-            let reset = FieldSet::of_fields(&[&["status"]]);
-            let mut live: Option<Value> = None;
-            for (second, (manager, new)) in writes.into_iter().enumerate() {
-                let now = format!("2026-01-01T00:00:{second:02}Z");
-                let writer = Writer {
-                    object_type,
-                    api_version: "v1",
-                    manager: &manager,
-                    subresource: "",
-                    reset: &reset,
-                    now: &now,
-                };
-                let quick = update_managed_fields(&writer, live.as_ref(), new.clone());
-                let known = live.as_ref().and_then(|live| live.pointer("/metadata/managedFields"));
-                let managers = managed::decode(known).expect("written here");
-                let mut old = live.clone().unwrap_or_else(|| object_type.empty());
-                take_managed_fields(&mut old);
-                // An object without owners stays so.
-                let is_tracked = live.is_none() || known.is_some();
-                let long = encoded(tracked(&writer, &old, &new, managers, &manager))
-                    .filter(|_| is_tracked);
-                prop_assert_eq!(quick.pointer("/metadata/managedFields"), long.as_ref());
-                live = Some(quick);
+            /// What is seen at a glance is what all fields of all managers say.
+            #[test]
+            fn the_quick_way_agrees_with_the_long_one(
+                writes in proptest::collection::vec(("[ab]", service()), 2..6),
+            ) {
+                let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");
+                let reset = FieldSet::of_fields(&[&["status"]]);
+                let mut live: Option<Value> = None;
+                for (second, (manager, new)) in writes.into_iter().enumerate() {
+                    let now = format!("2026-01-01T00:00:{second:02}Z");
+                    let writer = Writer {
+                        object_type,
+                        api_version: "v1",
+                        manager: &manager,
+                        subresource: "",
+                        reset: &reset,
+                        now: &now,
+    versions: None,
+                    };
+                    let quick = update_managed_fields(&writer, live.as_ref(), new.clone());
+                    let known = live.as_ref().and_then(|live| live.pointer("/metadata/managedFields"));
+                    let managers = managed::decode(known).expect("written here");
+                    let mut old = live.clone().unwrap_or_else(|| object_type.empty());
+                    take_managed_fields(&mut old);
+                    // An object without owners stays so.
+                    let is_tracked = live.is_none() || known.is_some();
+                    let long = encoded(tracked(&writer, &old, &new, managers, &manager))
+                        .filter(|_| is_tracked);
+                    prop_assert_eq!(quick.pointer("/metadata/managedFields"), long.as_ref());
+                    live = Some(quick);
+                }
             }
         }
-    }
 }

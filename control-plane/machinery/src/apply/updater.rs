@@ -3,6 +3,9 @@
 //! A manager that changes a field takes it from the others. An applier that wants to, without force, meets a conflict; and
 //! what it applied last time and no longer does is removed if nobody else owns it.
 
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::Value;
 
 use super::compare::{Comparison, compare};
@@ -11,8 +14,9 @@ use super::managed::{Manager, Managers, Owned};
 use super::merge::{merge, remove};
 use super::path::show;
 use super::shape::Place;
+use super::versions::OtherVersion;
 use super::walk::fields_of;
-use super::{ApplyError, Conflict};
+use super::{ApplyError, Conflict, ObjectType, Writer};
 
 /// Bytes of conflicts that are told of one apply; the rest is counted.
 const MAX_CONFLICT_BYTES: usize = 256 * 1024;
@@ -24,13 +28,32 @@ pub(super) enum MayTake<'a> {
     Only(&'a FieldSet),
 }
 
-/// The type of the object and the fields that the written resource never changes.
-pub(super) struct Updater<'a, P> {
-    pub(super) node: P,
-    pub(super) reset: &'a FieldSet,
+/// Works out the ownership after one write.
+pub(super) struct Updater<'w, 'a, T>(pub(super) &'w Writer<'a, T>);
+
+/// A version in which fields are named.
+#[derive(Clone, Copy)]
+struct Version<'v, P> {
+    api_version: &'v str,
+    root: P,
 }
 
-impl<P: Place> Updater<'_, P> {
+impl<P: Place> Version<'_, P> {
+    /// The fields of an object, with the structs that hold them.
+    fn fields(self, object: &Value) -> FieldSet {
+        fields_of(self.root, object).with_named_fields(self.root)
+    }
+
+    /// `pruned` with the fields of `merged` that are `owned`.
+    fn put_back(self, merged: &Value, pruned: &Value, owned: &FieldSet) -> Value {
+        let kept = self
+            .fields(pruned)
+            .union(owned.with_named_fields(self.root));
+        remove(self.root, merged, &self.fields(merged).difference(&kept))
+    }
+}
+
+impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     /// Records that `manager` turned `live` into `new`.
     pub(super) fn update(
         &self,
@@ -38,7 +61,6 @@ impl<P: Place> Updater<'_, P> {
         new: &Value,
         mut managers: Managers,
         manager: &Manager,
-        api_version: &str,
     ) -> Result<Managers, ApplyError> {
         let comparison = self.take(live, new, &mut managers, manager, MayTake::All)?;
         let mine = managers.remove(manager).unwrap_or_default().fields;
@@ -46,17 +68,9 @@ impl<P: Place> Updater<'_, P> {
             .difference(&comparison.removed)
             .union(comparison.modified)
             .union(comparison.added)
-            .recursive_difference(self.reset);
+            .recursive_difference(self.0.reset);
         if !fields.is_empty() {
-            let api_version = api_version.to_owned();
-            managers.insert(
-                manager.clone(),
-                Owned {
-                    fields,
-                    api_version,
-                    time: None,
-                },
-            );
+            managers.insert(manager.clone(), self.owned(fields, None));
         }
         Ok(managers)
     }
@@ -68,29 +82,92 @@ impl<P: Place> Updater<'_, P> {
         config: &Value,
         mut managers: Managers,
         manager: &Manager,
-        api_version: &str,
         may_take: MayTake<'_>,
     ) -> Result<(Value, Managers), ApplyError> {
-        let merged = merge(self.node, live, config)
+        let root = self.requested().root;
+        let merged = merge(root, live, config)
             .map_err(|error| ApplyError::Internal(format!("failed to merge config: {error}")))?;
-        let fields = fields_of(self.node, config).recursive_difference(self.reset);
+        let fields = fields_of(root, config).recursive_difference(self.0.reset);
         let last = managers.remove(manager);
         let time = last.as_ref().and_then(|last| last.time.clone());
-        let api_version = api_version.to_owned();
-        managers.insert(
-            manager.clone(),
-            Owned {
-                fields,
-                api_version,
-                time,
-            },
-        );
-        let new = match last {
-            Some(last) if !last.fields.is_empty() => self.prune(merged, &managers, &last.fields),
-            _ => merged,
+        managers.insert(manager.clone(), self.owned(fields, time));
+        let pruned = match &last {
+            Some(last) => self.prune(&merged, &managers, last).map_err(|error| {
+                ApplyError::Internal(format!("failed to prune fields: {error}"))
+            })?,
+            None => None,
         };
+        let new = pruned.unwrap_or(merged);
         self.take(live, &new, &mut managers, manager, may_take)?;
         Ok((new, managers))
+    }
+
+    /// How a manager's version relates to the request's.
+    pub(super) fn version(&self, api_version: &str) -> OtherVersion<T> {
+        match self.0.versions {
+            Some(versions) if api_version != self.0.api_version => versions.find(api_version),
+            _ => OtherVersion::Same,
+        }
+    }
+
+    fn owned(&self, fields: FieldSet, time: Option<String>) -> Owned {
+        Owned {
+            fields,
+            api_version: self.0.api_version.to_owned(),
+            time,
+        }
+    }
+
+    fn requested(&self) -> Version<'a, T::Place> {
+        Version {
+            api_version: self.0.api_version,
+            root: self.0.object_type.root(),
+        }
+    }
+
+    /// The version in which the fields of a manager of `api_version` are named; `None` if it was removed.
+    fn resolve<'v>(&self, api_version: &'v str) -> Option<Version<'v, T::Place>>
+    where
+        'a: 'v,
+    {
+        match self.version(api_version) {
+            OtherVersion::Same => Some(self.requested()),
+            OtherVersion::Converted(object_type) => Some(Version {
+                api_version,
+                root: object_type.root(),
+            }),
+            OtherVersion::Removed => None,
+        }
+    }
+
+    fn convert<'o>(
+        &self,
+        object: &'o Value,
+        from: &str,
+        to: &str,
+    ) -> Result<Cow<'o, Value>, String> {
+        match self.0.versions {
+            Some(versions) if from != to => versions.convert(object, from, to).map(Cow::Owned),
+            _ => Ok(Cow::Borrowed(object)),
+        }
+    }
+
+    /// What changed, in the terms of one version.
+    fn compare(
+        &self,
+        live: &Value,
+        new: &Value,
+        version: Version<'_, T::Place>,
+    ) -> Result<Comparison, ApplyError> {
+        let failed = |what: &str, error| ApplyError::Internal(format!("failed to {what}: {error}"));
+        // Both are asked for before either can fail, so that a webhook gets them in one call.
+        let [live, new] =
+            [live, new].map(|object| self.convert(object, self.0.api_version, version.api_version));
+        let live = live.map_err(|error| failed("convert old object", error))?;
+        let new = new.map_err(|error| failed("convert new object", error))?;
+        let comparison =
+            compare(version.root, &live, &new).map_err(|error| failed("compare objects", error))?;
+        Ok(comparison.without(self.0.reset))
     }
 
     /// Takes the fields that changed away from everyone but `manager`, as far as it may.
@@ -102,11 +179,24 @@ impl<P: Place> Updater<'_, P> {
         manager: &Manager,
         may_take: MayTake<'_>,
     ) -> Result<Comparison, ApplyError> {
-        let comparison = compare(self.node, live, new)
-            .map_err(|error| ApplyError::Internal(format!("failed to compare objects: {error}")))?
-            .without(self.reset);
+        managers.retain(|_, owned| self.resolve(&owned.api_version).is_some());
+        let requested = self.compare(live, new, self.requested())?;
+        let names: BTreeSet<&str> = managers.values().map(|o| o.api_version.as_str()).collect();
+        let converted: Vec<Result<(String, Comparison), ApplyError>> = names
+            .into_iter()
+            .filter_map(|name| self.resolve(name))
+            .filter(|version| version.api_version != self.0.api_version)
+            .map(|version| {
+                Ok((
+                    version.api_version.to_owned(),
+                    self.compare(live, new, version)?,
+                ))
+            })
+            .collect();
+        let converted: BTreeMap<_, _> = converted.into_iter().collect::<Result<_, _>>()?;
         let mut conflicts = Conflicts::default();
         for (other, owned) in managers.iter_mut().filter(|(other, _)| *other != manager) {
+            let comparison = converted.get(&owned.api_version).unwrap_or(&requested);
             let modified = owned.fields.intersection(&comparison.modified);
             let lost = modified.union(owned.fields.intersection(&comparison.added));
             if let MayTake::Only(free) = may_take {
@@ -118,27 +208,65 @@ impl<P: Place> Updater<'_, P> {
         }
         conflicts.refuse()?;
         managers.retain(|_, owned| !owned.fields.is_empty());
-        Ok(comparison)
+        Ok(requested)
     }
 
-    /// Removes what the manager applied last time, does not apply now, and nobody else owns.
-    fn prune(&self, merged: Value, managers: &Managers, last: &FieldSet) -> Value {
-        let named = |set: &FieldSet| set.with_named_fields(self.node);
-        let fields = |value: &Value| named(&fields_of(self.node, value));
-        let merged_fields = fields(&merged);
-        let pruned = remove(self.node, &merged, &named(last));
-        // Put back what others, or the new configuration, own.
-        let owned = managers.values().fold(FieldSet::default(), |all, owned| {
-            all.union(owned.fields.clone())
-        });
-        let kept = fields(&pruned).union(named(&owned));
-        let gone = merged_fields.clone().difference(&kept);
-        let pruned = remove(self.node, &merged, &gone);
-        // Put back what the manager never owned itself.
-        let gone = merged_fields
-            .difference(&fields(&pruned))
-            .intersection(&named(last));
-        remove(self.node, &merged, &gone)
+    /// The object without what the manager applied `last` time, does not apply now, and nobody else owns. `None` if that is
+    /// nothing.
+    fn prune(
+        &self,
+        merged: &Value,
+        managers: &Managers,
+        last: &Owned,
+    ) -> Result<Option<Value>, String> {
+        let applied_in = self.resolve(&last.api_version);
+        let Some(own) = applied_in.filter(|_| !last.fields.is_empty()) else {
+            return Ok(None);
+        };
+        let mut owned: BTreeMap<&str, (Version<'_, T::Place>, FieldSet)> = BTreeMap::new();
+        for manager in managers.values() {
+            if let Some(version) = self.resolve(&manager.api_version) {
+                let entry = owned.entry(version.api_version);
+                let (_, all) = entry.or_insert_with(|| (version, FieldSet::default()));
+                *all = std::mem::take(all).union(manager.fields.clone());
+            }
+        }
+        let requested = self.0.api_version;
+        let whole = self.convert(merged, requested, own.api_version)?;
+        let last = last.fields.with_named_fields(own.root);
+        let mut pruned = remove(own.root, &whole, &last);
+        if let Some((_, fields)) = owned.remove(own.api_version) {
+            pruned = own.put_back(&whole, &pruned, &fields);
+        }
+        // What the manager never owned itself stays.
+        let all = own.fields(&whole);
+        let missing = |pruned: &Value| {
+            let missing = all.clone().difference(&own.fields(pruned));
+            missing.intersection(&last)
+        };
+        let mut gone = missing(&pruned);
+        if !gone.is_empty() && !owned.is_empty() {
+            let mut pruned_in = own.api_version;
+            for (name, (version, fields)) in owned {
+                let merged = self.convert(merged, requested, name);
+                let converted = self.convert(&pruned, pruned_in, name);
+                let (merged, converted) = (merged?, converted?.into_owned());
+                pruned = version.put_back(&merged, &converted, &fields);
+                pruned_in = name;
+            }
+            gone = missing(&*self.convert(&pruned, pruned_in, own.api_version)?);
+        }
+        if gone.is_empty() {
+            return Ok(None);
+        }
+        let pruned = remove(own.root, &whole, &gone);
+        match own.api_version == requested {
+            true => Ok(Some(pruned)),
+            false => Ok(Some(
+                self.convert(&pruned, own.api_version, requested)?
+                    .into_owned(),
+            )),
+        }
     }
 }
 
