@@ -9,10 +9,11 @@ use api_client::{Backend, Client, User};
 use api_machinery::Status;
 use api_server::{
     AccountToken, ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, NodeIdentity, Pki, PkiConfig,
-    PkiError, SecurityConfig, SecurityParts, Settings, StartError, Store, TokenKeys,
+    PkiError, SecurityConfig, SecurityParts, Settings, StartError, Store, TASK_FIX, TokenKeys,
     ensure_security_objects,
 };
 use controllers::{AddressBlock, InvalidAddressBlock, Options, SignAccountToken, SigningAuthority};
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -20,7 +21,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::ControlPlaneConfig;
 use crate::endpoints::LivingMasters;
-use crate::leader::{self, Leadership};
+use crate::leader::{Leader, Leadership};
 use crate::rotation::{self, Rotation};
 use crate::{api_services, cluster_dns, cluster_settings, kubeadm, local_storage, own_node};
 
@@ -74,7 +75,7 @@ pub fn certificates(config: &ControlPlaneConfig) -> Result<Pki, ControlPlaneErro
     )?)
 }
 
-/// Keeps the objects that every cluster has; does not end.
+/// Keeps the objects that every cluster has; ends only if nodes cannot be watched.
 async fn keep_objects(
     admin: Client,
     backend: Arc<dyn Backend>,
@@ -86,7 +87,31 @@ async fn keep_objects(
         own_node::keep_role(backend, admin.clone(), node_name).await;
     };
     tokio::join!(local_storage::keep(&admin, has_local_storage), others);
-    std::future::pending().await
+}
+
+/// What every master does until `stop`, whether it leads or not.
+async fn maintain(
+    rotation: Rotation,
+    reloads: watch::Receiver<u64>,
+    backend: Arc<dyn Backend>,
+    stop: CancellationToken,
+) {
+    let Rotation {
+        pki, admin, config, ..
+    } = &rotation;
+    let check = |name: &'static str| config.health.check(name, TASK_FIX);
+    tokio::join!(
+        check("ca-rotation").keep_running(stop.clone(), || {
+            rotation::follow(&rotation, reloads.clone()).boxed()
+        }),
+        check("certificate-renewal").keep_running(stop.clone(), || {
+            pki.clone().keep_renewed(config.health.clone())
+        }),
+        check("default-objects").keep_running(stop.clone(), || {
+            let name = config.node_name.clone();
+            keep_objects(admin.clone(), backend.clone(), name, config.local_storage).boxed()
+        }),
+    );
 }
 
 impl ControlPlane {
@@ -138,42 +163,29 @@ impl ControlPlane {
         let reloads = pki.reloads();
         let options = watch::Sender::new(options(&config, cluster_cidr, &pki, &tls)?);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
-        tasks.spawn(leader::follow(
-            api.backend(),
-            api.reader(),
-            api.availability(),
-            options.subscribe(),
-            config.scheduler.clone(),
+        let leader = Leader {
+            backend: api.backend(),
+            reader: api.reader(),
+            availability: api.availability(),
+            options: options.subscribe(),
+            scheduler: config.scheduler.clone(),
             // As upstream: the host, and what tells one process from another.
-            format!("{}_{}", config.node_name, uuid::Uuid::new_v4()),
+            identity: format!("{}_{}", config.node_name, uuid::Uuid::new_v4()),
             leadership,
             living,
-            shutdown.clone(),
-        ));
-        let follower = Rotation {
+            health: config.health.clone(),
+        };
+        tasks.spawn(leader.follow(shutdown.clone()));
+        let rotation = Rotation {
             pki: pki.clone(),
             tls,
-            url: url.clone(),
-            admin: admin.clone(),
+            url,
+            admin,
             reader: api.reader(),
             options,
             config: config.clone(),
         };
-        tasks.spawn(rotation::follow(follower, reloads, shutdown.clone()));
-        let (renewed, stopped) = (pki.clone(), shutdown.clone());
-        let objects = keep_objects(
-            admin,
-            api.backend(),
-            config.node_name.clone(),
-            config.local_storage,
-        );
-        tasks.spawn(async move {
-            tokio::select! {
-                () = renewed.keep_renewed() => {}
-                () = objects => {}
-                () = stopped.cancelled() => {}
-            }
-        });
+        tasks.spawn(maintain(rotation, reloads, api.backend(), shutdown.clone()));
         Ok(Self {
             pki,
             api,

@@ -3,12 +3,19 @@
 //! Leadership comes and goes inside the process; losing it never ends the process. Each term starts with informers of
 //! its own and gives its fence to every write, so that what a deposed leader still has under way is refused by the store.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use api_client::{Backend, Client, Informers, User};
-use api_server::{Availability, ObjectReader, aggregate_cluster_roles, keep_quotas};
+use api_machinery::Status;
+use api_server::{
+    Availability, ClockSteps, ObjectReader, TASK_FIX, aggregate_cluster_roles, keep_quotas,
+};
 use bytes::Bytes;
-use controllers::{ControllerList, Options};
+use controllers::Options;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use health::Health;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -19,137 +26,166 @@ use crate::{component_leases, endpoints};
 /// The fence of the term that this process leads in; none while it does not lead.
 pub type Leadership = watch::Receiver<Option<Bytes>>;
 
-/// Follows leadership as `identity` until `shutdown` is cancelled; returns when everything has stopped.
-pub async fn follow(
-    backend: Arc<dyn Backend>,
-    reader: Arc<dyn ObjectReader>,
-    availability: Availability,
-    mut options: watch::Receiver<Options>,
-    scheduler: scheduler::Configuration,
-    identity: String,
-    mut leadership: Leadership,
-    living: LivingMasters,
-    shutdown: CancellationToken,
-) {
-    loop {
-        let fence = leadership.borrow_and_update().clone();
-        let term = shutdown.child_token();
-        let told = options.borrow_and_update().clone();
-        let work = async {
-            if let Some(fence) = fence {
-                let options = told;
-                let living = living.clone();
-                lead(
-                    &backend,
-                    &reader,
-                    &availability,
-                    options,
-                    &scheduler,
-                    &identity,
-                    fence,
-                    living,
-                    term.clone(),
-                )
-                .await;
-            }
-        };
-        let ended = async {
-            tokio::select! {
-                changed = leadership.changed() => changed.is_err(),
-                // A few times in a cluster's life: all begin anew with them.
-                Ok(()) = options.changed() => false,
-                () = shutdown.cancelled() => true,
-            }
-        };
-        let (stop, ()) = tokio::join!(
-            async {
-                let stop = ended.await;
+/// What the tasks of a leader need.
+pub struct Leader {
+    pub backend: Arc<dyn Backend>,
+    pub reader: Arc<dyn ObjectReader>,
+    pub availability: Availability,
+    pub options: watch::Receiver<Options>,
+    pub scheduler: scheduler::Configuration,
+    /// The holder's name in the components' Leases.
+    pub identity: String,
+    pub leadership: Leadership,
+    pub living: LivingMasters,
+    pub health: Health,
+}
+
+impl Leader {
+    /// Follows leadership until `shutdown` is cancelled; returns when everything has stopped.
+    pub async fn follow(self, shutdown: CancellationToken) {
+        let (mut leadership, mut options) = (self.leadership.clone(), self.options.clone());
+        let mut clock_steps = ClockSteps::new();
+        loop {
+            let fence = leadership.borrow_and_update().clone();
+            let term = shutdown.child_token();
+            let current = options.borrow_and_update().clone();
+            let work = async {
+                if fence.is_some() {
+                    self.lead(current, fence, &term).await;
+                }
+            };
+            let ended = async {
+                let stop = tokio::select! {
+                    changed = leadership.changed() => changed.is_err(),
+                    // A few times in a cluster's life: all begin anew with them.
+                    Ok(()) = options.changed() => false,
+                    // Timers and the times of nodes' last renewals are void. As after an election, nodes get time to renew.
+                    () = clock_steps.next() => {
+                        tracing::warn!("this machine's clock was stepped");
+                        false
+                    }
+                    () = shutdown.cancelled() => true,
+                };
                 term.cancel();
                 stop
-            },
-            work
-        );
-        if stop {
-            return;
+            };
+            if let (true, ()) = tokio::join!(ended, work) {
+                return;
+            }
         }
+    }
+
+    async fn lead(&self, options: Options, fence: Option<Bytes>, term: &CancellationToken) {
+        tracing::info!("leading: starting scheduler and controllers");
+        let backend = &self.backend;
+        let informers = Informers::new(backend.clone());
+        let itself = Client::new(backend.clone(), superuser()).fenced(fence.clone());
+        let manager = User::component("system:kube-controller-manager");
+        let manager = Client::new(backend.clone(), manager).fenced(fence.clone());
+        let chosen = &options.controllers;
+        tokio::join!(
+            // First: who starts an informer lends it its parser, and the scheduler's is compiled for speed (docs/adr/0002).
+            self.with_informers("scheduler", term, &informers, |informers, stop| {
+                let configuration = self.scheduler.clone();
+                scheduler::run(
+                    backend.clone(),
+                    informers,
+                    configuration,
+                    fence.clone(),
+                    stop,
+                )
+                .boxed()
+            }),
+            self.with_informers("controller-manager", term, &informers, |informers, stop| {
+                let options = options.clone();
+                controllers::run_all(backend.clone(), informers, options, fence.clone(), stop)
+                    .boxed()
+            }),
+            self.task("master-endpoints", term, || {
+                endpoints::keep(itself.clone(), self.living.clone(), term.clone())
+                    .map(Ok)
+                    .boxed()
+            }),
+            self.task("api-service-availability", term, || {
+                let availability = self.availability.clone();
+                availability
+                    .keep(backend.clone(), itself.clone())
+                    .map(Ok)
+                    .boxed()
+            }),
+            self.task("leader-leases", term, || {
+                let identity = self.identity.clone();
+                component_leases::keep(backend.clone(), identity, fence.clone(), term.clone())
+                    .map(Ok)
+                    .boxed()
+            }),
+            self.task("resource-quota", term, || {
+                match chosen.runs("resourcequota-controller") {
+                    true => keep_quotas(manager.clone(), self.reader.clone()).boxed(),
+                    false => std::future::pending().boxed(),
+                }
+            }),
+            self.task("role-aggregation", term, || {
+                match chosen.runs("clusterrole-aggregation-controller") {
+                    true => aggregate_cluster_roles(manager.clone(), self.reader.clone()).boxed(),
+                    false => std::future::pending().boxed(),
+                }
+            }),
+        );
+        informers.stop();
+        tracing::info!("no longer leading: scheduler and controllers have stopped");
+    }
+
+    /// Supervises a task that is dropped at the end of the term.
+    async fn task(
+        &self,
+        name: &'static str,
+        term: &CancellationToken,
+        start: impl FnMut() -> BoxFuture<'static, Result<(), Status>>,
+    ) {
+        let check = self.health.check(name, TASK_FIX);
+        let supervised = check.clone().supervise(term.clone(), start);
+        term.run_until_cancelled(supervised).await;
+        // It is not this master's to run any more.
+        check.pass();
+    }
+
+    /// Supervises a component that ends in order when its token is cancelled. A restart gets informers of its own: a
+    /// handler cannot be removed from an informer, and the other component goes on with the shared ones.
+    async fn with_informers(
+        &self,
+        name: &'static str,
+        term: &CancellationToken,
+        shared: &Informers,
+        start: impl Fn(Informers, CancellationToken) -> BoxFuture<'static, ()>,
+    ) {
+        let check = self.health.check(name, TASK_FIX);
+        let mut first = Some(shared.clone());
+        let attempt = move || {
+            let (informers, own) = match first.take() {
+                Some(shared) => (shared, None),
+                None => {
+                    let own = Informers::new(self.backend.clone());
+                    (own.clone(), Some(StopOnDrop(own)))
+                }
+            };
+            let stop = term.child_token();
+            let run = start(informers, stop.clone());
+            let guards = (stop.drop_guard(), own);
+            run.map(move |()| {
+                drop(guards);
+                Ok::<(), Infallible>(())
+            })
+        };
+        check.clone().supervise(term.clone(), attempt).await;
+        check.pass();
     }
 }
 
-async fn lead(
-    backend: &Arc<dyn Backend>,
-    reader: &Arc<dyn ObjectReader>,
-    availability: &Availability,
-    options: Options,
-    scheduler: &scheduler::Configuration,
-    identity: &str,
-    fence: Bytes,
-    living: LivingMasters,
-    term: CancellationToken,
-) {
-    tracing::info!("leading: starting scheduler and controllers");
-    let informers = Informers::new(backend.clone());
-    let fence = Some(fence);
-    let itself = Client::new(backend.clone(), superuser()).fenced(fence.clone());
-    let chosen = options.controllers.clone();
-    tokio::join!(
-        // First: who starts an informer lends it its parser, and the scheduler's is compiled for speed (docs/adr/0002).
-        scheduler::run(
-            backend.clone(),
-            informers.clone(),
-            scheduler.clone(),
-            fence.clone(),
-            term.clone()
-        ),
-        endpoints::keep(itself.clone(), living, term.clone()),
-        term.clone()
-            .run_until_cancelled_owned(availability.clone().keep(backend.clone(), itself)),
-        controllers::run_all(
-            backend.clone(),
-            informers.clone(),
-            options,
-            fence.clone(),
-            term.clone()
-        ),
-        component_leases::keep(
-            backend.clone(),
-            identity.to_owned(),
-            fence.clone(),
-            term.clone()
-        ),
-        keep_policies(backend, reader, &chosen, fence, term),
-    );
-    informers.stop();
-    tracing::info!("no longer leading: scheduler and controllers have stopped");
-}
+struct StopOnDrop(Informers);
 
-/// The loops that belong to the API server's own policies: usage of quotas, aggregated cluster roles.
-async fn keep_policies(
-    backend: &Arc<dyn Backend>,
-    reader: &Arc<dyn ObjectReader>,
-    chosen: &ControllerList,
-    fence: Option<Bytes>,
-    term: CancellationToken,
-) {
-    let client = Client::new(
-        backend.clone(),
-        User::component("system:kube-controller-manager"),
-    )
-    .fenced(fence);
-    let quotas = async {
-        match chosen.runs("resourcequota-controller") {
-            true => keep_quotas(client.clone(), reader.clone()).await,
-            false => std::future::pending().await,
-        }
-    };
-    let roles = async {
-        match chosen.runs("clusterrole-aggregation-controller") {
-            true => aggregate_cluster_roles(client.clone(), reader.clone()).await,
-            false => std::future::pending().await,
-        }
-    };
-    let both = async { tokio::join!(quotas, roles) };
-    tokio::select! {
-        ended = both => tracing::error!(?ended, "quotas and aggregated roles are not kept any more"),
-        () = term.cancelled() => {}
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop();
     }
 }

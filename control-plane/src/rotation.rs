@@ -9,7 +9,6 @@ use api_client::Client;
 use api_server::{ObjectReader, Pki, ensure_security_objects};
 use controllers::Options;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::cluster_settings;
 use crate::config::ControlPlaneConfig;
@@ -31,30 +30,20 @@ pub(crate) struct Rotation {
     pub config: ControlPlaneConfig,
 }
 
-/// Takes every change over until `stop`.
-pub(crate) async fn follow(
-    rotation: Rotation,
-    mut reloads: watch::Receiver<u64>,
-    stop: CancellationToken,
-) {
-    let work = async {
-        // What changed since the start read it is taken over, too.
-        let mut told = true;
-        loop {
-            rotation.take_over();
-            tokio::select! {
-                changed = reloads.changed() => match changed {
-                    Ok(()) => told = false,
-                    Err(_) => return,
-                },
-                // A further change does not wait for objects that cannot be written.
-                () = rotation.tell(), if !told => told = true,
-            }
+/// Takes every change over, until it is dropped.
+pub(crate) async fn follow(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
+    // What changed since the start read it is taken over, too.
+    let mut told = true;
+    loop {
+        rotation.take_over();
+        tokio::select! {
+            changed = reloads.changed() => match changed {
+                Ok(()) => told = false,
+                Err(_) => return,
+            },
+            // A further change does not wait for objects that cannot be written.
+            () = rotation.tell(), if !told => told = true,
         }
-    };
-    tokio::select! {
-        () = work => {}
-        () = stop.cancelled() => {}
     }
 }
 

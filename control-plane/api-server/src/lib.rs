@@ -15,6 +15,7 @@ mod body;
 mod bootstrap;
 mod cache;
 mod chain;
+mod clock;
 mod compaction;
 mod compression;
 mod conditions;
@@ -48,6 +49,7 @@ mod prepared;
 mod protobuf;
 mod rbac;
 mod reach;
+mod readiness;
 mod references;
 mod render;
 mod request;
@@ -82,6 +84,7 @@ pub use admission::resource_quota;
 pub use admission::{DefaultTolerations, keep_quotas};
 pub use aggregation::Availability;
 pub use audit::{AuditConfig, AuditError};
+pub use clock::ClockSteps;
 pub use config::{Config, Document, Inside, Security, Settings};
 pub use encryption::{ENCRYPTION_KEY_FILE, EncryptionError};
 pub use identity::{
@@ -100,10 +103,11 @@ pub use plugin::{
     VirtualRequest, VirtualResource,
 };
 pub use rbac::aggregate_cluster_roles;
+pub use readiness::quorum_check;
 pub use request::RequestInfo;
 pub use rules::Rules;
 pub use security::{SecurityConfig, SecurityParts, ensure_security_objects};
-pub use server::{ApiServer, StartError};
+pub use server::{ApiServer, StartError, TASK_FIX};
 pub use store::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
     Txn, TxnResult, WatchBatch,

@@ -61,7 +61,7 @@ const CONNECTION_BUFFER_BYTES: usize = 256 << 10;
 
 /// Serves connections until `stop`; running ones are then told to finish.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    listener: Arc<TcpListener>,
     tls: Option<Arc<rustls::ServerConfig>>,
     core: Arc<Core>,
     stop: CancellationToken,
@@ -160,7 +160,7 @@ async fn http<S>(stream: S, caller: Caller, core: Arc<Core>, stop: CancellationT
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let renewed = renewal::until_renewed(caller.peer.as_ref(), SystemTime::now());
+    let renewed = renewal::reconnect_at(caller.peer.as_ref(), SystemTime::now());
     let ending = async move {
         tokio::select! { () = stop.cancelled() => {}, () = renewal::wait(renewed) => {} }
     };

@@ -39,6 +39,8 @@ pub(crate) use crate::warnings::add_warnings;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Subresources that are streams.
 const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
+/// They never queue behind requests that wait for the store, as with upstream's FlowSchema `probes`.
+const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 const MASTERS: &str = "system:masters";
 
 impl Core {
@@ -172,7 +174,8 @@ impl Core {
             notes: notes.clone(),
         };
         let is_read = cx.info.is_read_only();
-        let turn = match is_stream || cx.user.is_in_group(MASTERS) {
+        let is_probe = is_read && PROBES.contains(&cx.info.path.as_str());
+        let turn = match is_stream || cx.user.is_in_group(MASTERS) || is_probe {
             true => FlowControl::exempt(),
             false => self.flow.enter(is_read).await?,
         };

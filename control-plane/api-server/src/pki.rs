@@ -21,10 +21,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
+use health::Health;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 
+use crate::clock::ClockSteps;
 use crate::tokens::{KeyError, TokenKeys};
 
 use authority::Authority;
@@ -69,6 +72,14 @@ pub enum PkiError {
     Unusable { path: PathBuf, reason: String },
     #[error("cannot issue the certificate {name}: {source}")]
     Issue { name: String, source: rcgen::Error },
+    #[error(
+        "the cluster's CA is valid from {from} until {until}, but this machine's clock shows {now}"
+    )]
+    CaNotValid {
+        from: Timestamp,
+        until: Timestamp,
+        now: Timestamp,
+    },
     #[error("the certificate request is not valid: {0}")]
     Request(String),
     #[error("TLS configuration: {0}")]
@@ -250,18 +261,41 @@ impl Pki {
         rotation_status::of(self)
     }
 
-    /// Keeps the certificates fresh for as long as the process runs; a failure is logged and tried again later.
-    pub async fn keep_renewed(self) {
+    /// [`renew`](Self::renew), but a certificate that is due and could not be written is an error, too.
+    fn renew_all(&self, now: SystemTime) -> Result<SystemTime, PkiError> {
+        let next = self.renew(now)?;
+        let (ca, [peer, server]) = (self.0.ca.load_full(), self.0.store.authorities());
+        let postponed = [&*ca, &self.0.front_proxy_ca, peer, server].map(Authority::take_postponed);
+        postponed.into_iter().flatten().next().map_or(Ok(next), Err)
+    }
+
+    /// Keeps the certificates valid until it is dropped, also when the clock is stepped. Failures show in `health`.
+    pub async fn keep_renewed(self, health: Health) {
+        let check = health.check(
+            "certificates",
+            "make the directory writable, or free space on its disk",
+        );
+        let mut steps = ClockSteps::new();
         loop {
             let now = SystemTime::now();
-            let next = match self.renew(now) {
-                Ok(next) => next.duration_since(now).unwrap_or_default(),
-                Err(error) => {
-                    tracing::error!(%error, "certificates could not be renewed");
+            let renewed = self.renew_all(now);
+            let wait = match (renewed, self.0.ca.load().check_validity(now)) {
+                (Ok(next), Ok(())) => {
+                    check.pass();
+                    next.duration_since(now).unwrap_or_default()
+                }
+                (Err(error), _) => {
+                    check.fail(error);
+                    profile::RETRY_AFTER
+                }
+                (_, Err(error)) => {
+                    let fix = "set the clock (`timedatectl set-ntp true`); if it is right, run `xebec certificate rotate-ca`";
+                    check.fail_with_fix(error, fix);
                     profile::RETRY_AFTER
                 }
             };
-            tokio::time::sleep(next).await;
+            // Either ends the wait.
+            let _ = tokio::time::timeout(wait, steps.next()).await;
         }
     }
 

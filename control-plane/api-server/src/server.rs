@@ -8,6 +8,7 @@ use std::time::Duration;
 use api_client::Backend;
 use api_machinery::{KindTable, Status};
 use futures::future::LocalBoxFuture;
+use health::Health;
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -31,12 +32,16 @@ use crate::served::{self, Served, Serving};
 use crate::store::{Store, StoreError};
 use crate::ttl::EventLeases;
 use crate::webhook::WebhookServers;
-use crate::{bootstrap, compaction, listener};
+use crate::{bootstrap, compaction, listener, readiness};
 
 /// How long running requests may go on after a shutdown was asked for.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a start waits before it asks a store again that did not answer.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The advice for a supervised task that should never end.
+pub const TASK_FIX: &str =
+    "it restarts by itself; if it keeps failing, report a bug with the master's log";
 
 /// Why an API server did not start.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +96,7 @@ impl ApiServer {
         let ends_with_it = drained.clone().drop_guard();
         let (connections, tasks) = (TaskTracker::new(), TaskTracker::new());
         let table = KindTable::builtin();
-        let caches = filled(&store, &table, &drained, &tasks).await?;
+        let caches = filled(&store, &table, &config.health, &drained, &tasks).await?;
         let backend = Arc::new(CoreBackend::default());
         let (built_in, serving) = served_at_first(&table, &caches);
         let reader = Arc::new(CacheReader::new(caches.clone(), serving.clone()));
@@ -142,7 +147,7 @@ impl ApiServer {
         backend.fill(core.clone());
         follow(&core, &backend, built_in, &tasks).await;
         patiently(|| bootstrap(&core)).await?;
-        tasks.spawn(compaction::run(core.caches.clone(), core.stop.clone()));
+        maintain(&core, &tasks);
         Ok(Self {
             address: accept(listener, config.tls, &core, &connections),
             core,
@@ -232,12 +237,17 @@ async fn sealed(
 async fn filled(
     store: &Arc<dyn Store>,
     table: &KindTable,
+    health: &Health,
     stop: &CancellationToken,
     tasks: &TaskTracker,
 ) -> Result<Arc<Caches>, StartError> {
     let caches = Arc::new(Caches::new(store.clone(), table));
     let (feed, stop) = (caches.clone(), stop.clone());
-    tasks.spawn(async move { feed.run(stop).await });
+    let check = health.check("watch-cache", TASK_FIX);
+    tasks.spawn(check.keep_running(stop.clone(), move || {
+        let (feed, stop) = (feed.clone(), stop.clone());
+        async move { feed.run(stop).await }
+    }));
     patiently(|| synced(&caches)).await?;
     Ok(caches)
 }
@@ -251,9 +261,30 @@ fn accept(
 ) -> Option<SocketAddr> {
     let listener = listener?;
     let address = listener.local_addr().ok();
-    let (core, stop, all) = (core.clone(), core.stop.clone(), tasks.clone());
-    tasks.spawn(listener::serve(listener, tls, core, stop, all));
+    let (listener, core, all) = (Arc::new(listener), core.clone(), tasks.clone());
+    let check = core.health.check("api-listener", TASK_FIX);
+    tasks.spawn(check.keep_running(core.stop.clone(), move || {
+        let (core, stop) = (core.clone(), core.stop.clone());
+        listener::serve(listener.clone(), tls.clone(), core, stop, all.clone())
+    }));
     address
+}
+
+/// Starts compaction and the readiness probe.
+fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
+    let (caches, stop) = (core.caches.clone(), core.stop.clone());
+    let check = core.health.check("compaction", TASK_FIX);
+    tasks.spawn(check.keep_running(stop.clone(), move || {
+        compaction::run(caches.clone(), stop.clone())
+    }));
+    // They pass: the start has just read from the store.
+    readiness::quorum_check(&core.health).pass();
+    core.health.check(readiness::INFORMER_SYNC, TASK_FIX);
+    let (core, check) = (core.clone(), core.health.check("readiness-probe", TASK_FIX));
+    tasks.spawn(check.keep_running(core.stop.clone(), move || {
+        let core = core.clone();
+        async move { readiness::probe(&*core.store, &core.caches, &core.health).await }
+    }));
 }
 
 /// The built-in kinds, and a picture of what is served that has no others yet.
@@ -275,11 +306,23 @@ async fn follow(
     built_in: Vec<Arc<Resource>>,
     tasks: &TaskTracker,
 ) {
-    let mut definitions = Follower::new(core.clone(), backend.clone(), built_in);
-    definitions.take_up().await;
-    tasks.spawn(definitions.run(core.drained.clone()));
-    let aggregation = core.aggregation.clone();
-    tasks.spawn(aggregation.follow(backend.clone(), core.drained.clone()));
+    let (owner, client) = (core.clone(), backend.clone());
+    let follower = move || Follower::new(owner.clone(), client.clone(), built_in.clone());
+    let mut first = follower();
+    first.take_up().await;
+    let (mut first, stop) = (Some(first), core.drained.clone());
+    let check = core.health.check("custom-resources", TASK_FIX);
+    tasks.spawn(check.keep_running(stop.clone(), move || {
+        first.take().unwrap_or_else(&follower).run(stop.clone())
+    }));
+    let (aggregation, backend) = (core.aggregation.clone(), backend.clone());
+    let (check, stop) = (
+        core.health.check("api-aggregation", TASK_FIX),
+        core.drained.clone(),
+    );
+    tasks.spawn(check.keep_running(stop.clone(), move || {
+        aggregation.clone().follow(backend.clone(), stop.clone())
+    }));
 }
 
 /// Waits until the caches hold all that the store has.

@@ -11,6 +11,7 @@ use crate::body::RequestBody;
 use crate::core::Core;
 use crate::decoding::{self, Expected};
 use crate::plugin::{Operation, VirtualRequest};
+use crate::readiness::ETCD;
 use crate::resource::Resource;
 use crate::subresources;
 use crate::{chain, figures, render, table};
@@ -22,7 +23,7 @@ pub(crate) async fn run(
     body: RequestBody,
 ) -> Result<Answer, Status> {
     match resource.kind.plural.as_ref() {
-        "componentstatuses" => component_statuses(cx, resource),
+        "componentstatuses" => component_statuses(core, cx, resource),
         "bindings" => subresources::bind(core, cx, body).await,
         "nodes" | "pods" => figures::run(core, cx, resource).await,
         plural => create(core, cx, resource, plural, body).await,
@@ -100,13 +101,22 @@ pub(crate) fn typed(
     Ok(found)
 }
 
-/// Deprecated in Kubernetes; the scheduler, the controllers and the store are parts of this process.
-fn component_statuses(cx: &Context, resource: &Resource) -> Result<Answer, Status> {
+/// Deprecated in Kubernetes. From this master's checks: without a quorum nobody leads, so none of the three works.
+fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<Answer, Status> {
     cx.warn("v1 ComponentStatus is deprecated in v1.19+");
+    let problems = core.health.problems();
     let item = |name: &str| {
+        let own = if name == "etcd-0" { "disk" } else { name };
+        let problem = problems.iter().find(|p| p.check == ETCD || p.check == own);
+        let condition = match problem {
+            None => json!({"type": "Healthy", "status": "True", "message": "ok"}),
+            Some(problem) => {
+                json!({"type": "Healthy", "status": "False", "error": problem.to_string()})
+            }
+        };
         json!({
             "kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name, "creationTimestamp": null},
-            "conditions": [{"type": "Healthy", "status": "True", "message": "ok"}],
+            "conditions": [condition],
         })
     };
     let columns = columns_of(&resource.kind);

@@ -8,29 +8,34 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::identity::PeerCertificates;
 
 /// Share of a certificate's life after which its holder has renewed it: kubelets do at 70 to 90 percent.
-const RENEWED_AFTER_PERCENT: i64 = 95;
+const RENEWED_AFTER_PERCENT: u64 = 95;
+/// A longer life counts as this: the masters' own certificates are backdated by decades.
+const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;
+/// How often the clock is read: it may be stepped. Also how long a connection with an expired certificate lasts.
+const POLL: Duration = Duration::from_secs(5);
 
-/// How long until then; none if that has passed, or there is no certificate that says.
-pub(super) fn until_renewed(peer: Option<&PeerCertificates>, now: SystemTime) -> Option<Duration> {
+/// When the holder has the next certificate, or if that has passed, when this one expires. None without a certificate.
+pub(super) fn reconnect_at(peer: Option<&PeerCertificates>, now: SystemTime) -> Option<SystemTime> {
     let (_, leaf) = X509Certificate::from_der(peer?.0.first()?).ok()?;
-    let (start, end) = (
-        leaf.validity().not_before.timestamp(),
-        leaf.validity().not_after.timestamp(),
-    );
-    let at = start.saturating_add(
-        end.saturating_sub(start)
-            .checked_mul(RENEWED_AFTER_PERCENT)?
-            / 100,
-    );
-    let at = UNIX_EPOCH + Duration::from_secs(u64::try_from(at).ok()?);
-    at.duration_since(now).ok()
+    let start = u64::try_from(leaf.validity().not_before.timestamp()).unwrap_or(0);
+    let end = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
+    let life = end.saturating_sub(start).min(LONGEST_LIFE_SECONDS);
+    let end = UNIX_EPOCH + Duration::from_secs(end);
+    let renewed = end - Duration::from_secs(life * (100 - RENEWED_AFTER_PERCENT) / 100);
+    Some(if now < renewed { renewed } else { end })
 }
 
-/// Waits for it; without a time, for ever.
-pub(super) async fn wait(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
-        None => std::future::pending().await,
+/// Waits until the wall clock shows that time; without one, for ever.
+pub(super) async fn wait(time: Option<SystemTime>) {
+    let Some(time) = time else {
+        return std::future::pending().await;
+    };
+    loop {
+        let left = time.duration_since(SystemTime::now());
+        tokio::time::sleep(left.map_or(POLL, |left| left.min(POLL))).await;
+        if SystemTime::now() >= time {
+            return;
+        }
     }
 }
 
@@ -49,10 +54,16 @@ mod tests {
         let peer = PeerCertificates([leaf].into());
         let start = UNIX_EPOCH + Duration::from_secs(1_767_225_600);
         let day = Duration::from_secs(86_400);
-        let until = |now| until_renewed(Some(&peer), now);
-        assert_eq!(until(start), Some(day * 95));
-        assert_eq!(until(start + day * 90), Some(day * 5));
-        assert_eq!(until(start + day * 96), None);
-        assert_eq!(until_renewed(None, start), None);
+        let at = |now| reconnect_at(Some(&peer), now);
+        assert_eq!(at(start), Some(start + day * 95));
+        assert_eq!(at(start + day * 90), Some(start + day * 95));
+        assert_eq!(at(start + day * 96), Some(start + day * 100));
+        assert_eq!(at(start + day * 900), Some(start + day * 100));
+        assert_eq!(reconnect_at(None, start), None);
+
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+        let leaf = params.self_signed(&key).expect("certificate").der().clone();
+        let backdated = reconnect_at(Some(&PeerCertificates([leaf].into())), start);
+        assert_eq!(backdated, Some(start + day * 100 - day * 365 / 20));
     }
 }

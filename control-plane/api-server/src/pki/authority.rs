@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
+use parking_lot::Mutex;
 use rcgen::{Issuer, KeyPair};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -24,6 +26,7 @@ struct Shared {
     /// What goes out behind each leaf, for those who trust only the CA of before: `NAME-cross.crt`.
     cross: String,
     issuer: Issuer<'static, KeyPair>,
+    postponed: Mutex<Option<PkiError>>,
 }
 
 impl Authority {
@@ -72,6 +75,7 @@ impl Authority {
             trusted,
             cross: cross.unwrap_or_default(),
             issuer,
+            postponed: Mutex::default(),
         })))
     }
 
@@ -117,24 +121,58 @@ impl Authority {
             dir.join(format!("{}.key", profile.file)),
         );
         let now = unix_seconds(now);
-        if let (Some(certificate), Some(key)) = (
-            files::read_if_there(&certificate_path)?,
-            files::read_if_there(&key_path)?,
-        ) && self.still_good(profile, &certificate, &key, now)
-        {
-            return Ok(KeyPairPem { certificate, key });
+        let held = files::read_if_there(&certificate_path)?;
+        // A clock that is behind must not replace a certificate with one that has expired for everybody else.
+        let held_end = held.as_deref().and_then(end_of).unwrap_or(0);
+        let issued_at = now.max(held_end.saturating_sub(profile::LEAF_LIFETIME.as_secs()));
+        let held = held.zip(files::read_if_there(&key_path)?);
+        let held = held.map(|(certificate, key)| KeyPairPem { certificate, key });
+        let usable = held.and_then(|pair| Some((self.is_due(profile, &pair, now)?, pair)));
+        if let Some((false, pair)) = usable {
+            return Ok(pair);
         }
-        let pair = self.issue(profile, now).map_err(|source| PkiError::Issue {
+        let issued = self.issue(profile, issued_at);
+        let pair = issued.map_err(|source| PkiError::Issue {
             name: profile.file.clone(),
             source,
         })?;
-        files::write(&key_path, pair.key.as_bytes(), files::PRIVATE)?;
-        files::write(
-            &certificate_path,
-            pair.certificate.as_bytes(),
-            files::PUBLIC,
-        )?;
-        Ok(pair)
+        let written = files::write_all(&[
+            (&key_path, pair.key.as_bytes(), files::PRIVATE),
+            (
+                &certificate_path,
+                pair.certificate.as_bytes(),
+                files::PUBLIC,
+            ),
+        ]);
+        match (written, usable) {
+            (Ok(()), _) => Ok(pair),
+            // A full disk must not keep a master from starting whose certificates are still valid.
+            (Err(error), Some((_, held))) => {
+                *self.0.postponed.lock() = Some(error);
+                Ok(held)
+            }
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    /// Why a renewal that was due has not happened since the last call.
+    pub(super) fn take_postponed(&self) -> Option<PkiError> {
+        self.0.postponed.lock().take()
+    }
+
+    /// Fails if clients whose clock shows `now` would refuse this authority.
+    pub(super) fn check_validity(&self, now: SystemTime) -> Result<(), PkiError> {
+        let Some(ca) = parse(self.der()) else {
+            return Ok(());
+        };
+        let time = |seconds: i64| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+        let from = time(ca.validity().not_before.timestamp());
+        let until = time(ca.validity().not_after.timestamp());
+        let now = time(unix_seconds(now) as i64);
+        match (from..=until).contains(&now) {
+            true => Ok(()),
+            false => Err(PkiError::CaNotValid { from, until, now }),
+        }
     }
 
     fn issue(&self, profile: &Profile, now: u64) -> Result<KeyPairPem, rcgen::Error> {
@@ -146,15 +184,12 @@ impl Authority {
         })
     }
 
-    fn still_good(&self, profile: &Profile, certificate: &str, key: &str, now: u64) -> bool {
-        let Ok(der) = CertificateDer::from_pem_slice(certificate.as_bytes()) else {
-            return false;
-        };
-        let (Some(leaf), Some(ca), Ok(key)) =
-            (parse(&der), parse(self.der()), KeyPair::from_pem(key))
-        else {
-            return false;
-        };
+    /// Whether less than a third of its life is left; none if it cannot be used at all.
+    fn is_due(&self, profile: &Profile, pair: &KeyPairPem, now: u64) -> Option<bool> {
+        let certificate = pair.certificate.as_str();
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+        let (leaf, ca) = (parse(&der)?, parse(self.der())?);
+        let key = KeyPair::from_pem(&pair.key).ok()?;
         let (start, end) = (
             leaf.validity().not_before.timestamp(),
             leaf.validity().not_after.timestamp(),
@@ -173,13 +208,15 @@ impl Authority {
             .iter_organization()
             .next()
             .and_then(|n| n.as_str().ok());
-        end - now as i64 > (end - start) / 3
+        let (now, life) = (now.max(1) as i64, profile::LEAF_LIFETIME.as_secs() as i64);
+        let is_usable = (start..end).contains(&now)
             && names == wanted
             && common_name == Some(&profile.common_name)
             && organization == profile.organization
             && leaf.public_key().subject_public_key.data.as_ref() == key.public_key_raw()
             && leaf.verify_signature(Some(ca.public_key())).is_ok()
-            && behind(certificate).trim() == self.cross().trim()
+            && behind(certificate).trim() == self.cross().trim();
+        is_usable.then_some(end - now <= (end - start).min(life) / 3)
     }
 }
 
@@ -217,6 +254,13 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der)
         .ok()
         .map(|(_, certificate)| certificate)
+}
+
+/// When the first certificate of a PEM text expires, in seconds since 1970.
+fn end_of(pem: &str) -> Option<u64> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let end = parse(&der)?.validity().not_after.timestamp();
+    end.try_into().ok()
 }
 
 /// What comes behind the first certificate of a PEM text.

@@ -1,10 +1,10 @@
 //! Reading and writing of PEM files: whole or not at all, keys for their owner only.
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use atomic_file::Draft;
 use rcgen::KeyPair;
 
 use super::PkiError;
@@ -40,23 +40,23 @@ pub(crate) fn read_if_there(path: &Path) -> Result<Option<String>, PkiError> {
     }
 }
 
-/// Writes a new file beside `path` and renames it, so that a crash leaves the old or the new one.
+/// A crash leaves the old or the new file.
 pub(crate) fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), PkiError> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = Path::new(&temporary);
-    // A file left over from a crash may have another mode.
-    let _ = fs::remove_file(temporary);
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(temporary)
-        .map_err(error("create", temporary))?;
-    file.write_all(data)
-        .and_then(|()| file.sync_all())
-        .map_err(error("write", temporary))?;
-    fs::rename(temporary, path).map_err(error("replace", path))
+    write_all(&[(path, data, mode)])
+}
+
+/// Replaces none before all are written, so that a full disk does not part a certificate from its key.
+pub(super) fn write_all(files: &[(&Path, &[u8], u32)]) -> Result<(), PkiError> {
+    let replace = || {
+        let mut drafts = Vec::new();
+        for (path, data, mode) in files {
+            let mut draft = Draft::create(path, *mode)?;
+            draft.append(data)?;
+            drafts.push(draft);
+        }
+        drafts.into_iter().try_for_each(Draft::finish)
+    };
+    replace().map_err(|failed: atomic_file::Error| error("write", &failed.path)(failed.source))
 }
 
 /// Removes the certificates in `dir` that are not of a CA.

@@ -14,9 +14,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(super) const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(3650);
 pub(super) const LEAF_LIFETIME: Duration = DAY.saturating_mul(365);
 /// After a renewal that failed.
-pub(super) const RETRY_AFTER: Duration = Duration::from_secs(3600);
-/// Certificates are good from a little before now: other machines' clocks may be behind.
+pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// Requested certificates are good from a little before now: other machines' clocks may be behind.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
+/// 2026-01-01. A clock that shows an earlier time is wrong, and must not shorten the life of a CA.
+const EARLIEST_UNIX_SECONDS: u64 = 1_767_225_600;
 
 /// One leaf certificate of the cluster.
 pub(super) struct Profile {
@@ -150,6 +152,7 @@ impl Profile {
         params.extended_key_usages = self.usages.clone();
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, now_unix_seconds, LEAF_LIFETIME);
+        backdate(&mut params);
         Ok(params)
     }
 }
@@ -177,8 +180,16 @@ pub(super) fn authority(common_name: &str, now_unix_seconds: u64) -> Certificate
         KeyUsagePurpose::KeyEncipherment,
         KeyUsagePurpose::KeyCertSign,
     ];
-    set_validity(&mut params, now_unix_seconds, AUTHORITY_LIFETIME);
+    let now = now_unix_seconds.max(EARLIEST_UNIX_SECONDS);
+    set_validity(&mut params, now, AUTHORITY_LIFETIME);
+    backdate(&mut params);
     params
+}
+
+/// A certificate cannot be used before it exists, so a start date protects nothing; it only locks out whoever's clock is
+/// behind the issuer's (docs/adr/0064). Not the very first second: some libraries take 0 for "not set".
+fn backdate(params: &mut CertificateParams) {
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(1);
 }
 
 /// Valid from now (less the clocks' skew) for `lifetime`, under a random serial number.

@@ -59,6 +59,10 @@ impl StorePki {
         Ok(())
     }
 
+    pub(super) fn authorities(&self) -> [&Authority; 2] {
+        [&self.peer_ca, &self.server_ca]
+    }
+
     pub(super) fn tls(&self) -> Result<StoreTls, PkiError> {
         let peer = |name: &str| self.dir.join(name);
         Ok(StoreTls {

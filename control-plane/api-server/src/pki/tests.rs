@@ -78,6 +78,85 @@ fn a_leaf_is_issued_again_when_old_or_out_of_date() {
 }
 
 #[test]
+fn a_renewal_that_cannot_be_written_keeps_the_old_pair_and_shows() {
+    let dir = tempfile::tempdir().expect("directory");
+    let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
+    let before = pki.admin().expect("admin");
+    // The key can be written, the certificate cannot.
+    let obstacle = dir.path().join(format!("admin.crt{}", atomic_file::DRAFT));
+    std::fs::create_dir(&obstacle).expect("made");
+    let due = SystemTime::now() + Duration::from_secs(300 * 86_400);
+    pki.renew(due).expect("a start goes on");
+    assert!(pki.renew_all(due).is_err() && pki.admin().expect("admin") == before);
+    std::fs::remove_dir(&obstacle).expect("removed");
+    assert!(pki.renew_all(due).is_ok() && pki.admin().expect("admin") != before);
+}
+
+/// Each row: the days by which the clock is wrong at one renewal after another.
+#[test]
+fn no_wrong_clock_leaves_a_certificate_that_a_right_one_refuses() {
+    let real = SystemTime::now();
+    let at = |days: i64| {
+        let off = Duration::from_secs(days.unsigned_abs() * 86_400);
+        if days < 0 { real - off } else { real + off }
+    };
+    for clocks in [&[400][..], &[-800], &[400, -800], &[-20_000, 3000, 0]] {
+        let dir = tempfile::tempdir().expect("directory");
+        let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
+        pki.node_identity("n1", &[]).expect("node");
+        for days in clocks {
+            // One that must be issued again whatever the clock says.
+            std::fs::remove_file(dir.path().join("apiserver.key")).expect("removed");
+            pki.renew(at(*days)).expect("renewed");
+            for time in [at(*days), real] {
+                assert_eq!(refused_at(dir.path(), time), [""; 0], "{clocks:?}");
+            }
+        }
+    }
+}
+
+/// The certificate files that are not valid at that time.
+fn refused_at(dir: &Path, time: SystemTime) -> Vec<String> {
+    let time = authority::unix_seconds(time) as i64;
+    let folders = [dir.to_owned(), dir.join("etcd")];
+    let entries = folders.iter().flat_map(|f| f.read_dir().expect("listed"));
+    let files = entries.map(|entry| entry.expect("entry").path().display().to_string());
+    let files: Vec<_> = files.filter(|file| file.ends_with(".crt")).collect();
+    assert!(files.len() > 10, "{files:?}");
+    let is_refused = |file: &String| {
+        let pem = std::fs::read(file).expect("read");
+        let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).expect("PEM");
+        let validity = pem.parse_x509().expect("X.509").validity().clone();
+        !(validity.not_before.timestamp()..validity.not_after.timestamp()).contains(&time)
+    };
+    files.into_iter().filter(is_refused).collect()
+}
+
+#[test]
+fn a_ca_made_with_a_wrong_clock_is_valid_today() {
+    for year in [1970, 2010, 2060] {
+        let wrong = rcgen::date_time_ymd(year, 1, 1).unix_timestamp();
+        let ca = profile::authority("ca", wrong.unsigned_abs());
+        assert!((ca.not_before..ca.not_after).contains(&rcgen::date_time_ymd(2027, 1, 1)));
+    }
+}
+
+#[test]
+fn a_certificate_that_an_older_version_issued_into_the_future_is_replaced() {
+    let dir = tempfile::tempdir().expect("directory");
+    let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
+    let next_year = authority::unix_seconds(SystemTime::now()) + 365 * 86_400;
+    let mut params = Profile::admin().params(next_year).expect("parameters");
+    profile::set_validity(&mut params, next_year, profile::LEAF_LIFETIME);
+    let key = rcgen::KeyPair::from_pem(&pki.admin().expect("admin").key).expect("key");
+    let early = params.signed_by(&key, pki.0.ca.load().issuer());
+    std::fs::write(dir.path().join("admin.crt"), early.expect("signed").pem()).expect("written");
+    assert_eq!(refused_at(dir.path(), SystemTime::now()).len(), 1);
+    pki.renew(SystemTime::now()).expect("renewed");
+    assert_eq!(refused_at(dir.path(), SystemTime::now()), [""; 0]);
+}
+
+#[test]
 fn an_authority_without_its_key_is_refused() {
     let dir = tempfile::tempdir().expect("directory");
     Pki::load_or_create(dir.path(), &config()).expect("created");

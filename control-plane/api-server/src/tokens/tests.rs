@@ -76,8 +76,9 @@ async fn a_bound_token_is_good_while_its_objects_are_there() {
         check(now() + SignedDuration::from_hours(2)),
         Err(TokenError::Expired)
     );
+    assert!(check(now() - SignedDuration::from_hours(2)).is_ok());
     assert_eq!(
-        check(now() - SignedDuration::from_hours(2)),
+        check(now() - SignedDuration::from_hours(26)),
         Err(TokenError::NotValidYet)
     );
     objects.remove("", "pods", "a", "p");

@@ -17,6 +17,8 @@ use crate::identity::UserInfo;
 const REMEMBERED_LIMIT: usize = 4096;
 /// Clocks may differ by this, and an object that is being deleted keeps its tokens for this long.
 const LEEWAY: SignedDuration = SignedDuration::from_secs(60);
+/// Upstream allows [`LEEWAY`]. But a token from a master whose clock was hours ahead would then lock its pod out for hours.
+const ISSUED_AHEAD: SignedDuration = SignedDuration::from_hours(24);
 
 /// Why a token is not good; the text is upstream's.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -105,7 +107,7 @@ impl ServiceAccountTokens {
         if claims.exp < (now - LEEWAY).as_second() {
             return Err(TokenError::Expired);
         }
-        if claims.nbf.max(claims.iat) > (now + LEEWAY).as_second() {
+        if claims.nbf.max(claims.iat) > (now + ISSUED_AHEAD).as_second() {
             return Err(TokenError::NotValidYet);
         }
         let good_for: Vec<String> = target

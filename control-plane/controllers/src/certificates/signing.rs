@@ -148,7 +148,9 @@ fn sign(
         }
     }
     let time = |at: Timestamp| -> std::time::SystemTime { at.into() };
-    params.not_before = time(now - BACKDATE).into();
+    // A week for a node's certificate, so that a leader whose clock is hours ahead does not lock the node out.
+    let share = SignedDuration::try_from(lifetime / 50).unwrap_or(BACKDATE);
+    params.not_before = time(now - share.max(BACKDATE)).into();
     let until =
         now + SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::from_secs(0)) - BACKDATE;
     params.not_after = time(until).into();

@@ -1,0 +1,69 @@
+//! Notices when the wall clock is set, as by NTP. Timers do not: a sleep that was computed from the time of day must be
+//! computed again then.
+
+use std::time::{Duration, Instant, SystemTime};
+
+const POLL: Duration = Duration::from_millis(500);
+/// More than a thread is held up between reading two clocks, and less than any lease or grace period.
+const SMALLEST_STEP: Duration = Duration::from_secs(5);
+
+/// The steps of the wall clock from now on. Waking from suspend is one, too.
+#[derive(Clone, Copy)]
+pub struct ClockSteps {
+    wall: SystemTime,
+    monotonic: Instant,
+}
+
+impl Default for ClockSteps {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl ClockSteps {
+    pub fn new() -> Self {
+        Self {
+            wall: SystemTime::now(),
+            monotonic: Instant::now(),
+        }
+    }
+
+    /// Waits for a step in either direction. Cancel safe: one that happens between two calls is not lost.
+    pub async fn next(&mut self) {
+        while !self.advance(Self::new()) {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Whether the clock was stepped between the last reading and this one.
+    fn advance(&mut self, now: Self) -> bool {
+        let expected = self.wall + (now.monotonic - self.monotonic);
+        *self = now;
+        let step = now.wall.duration_since(expected);
+        step.unwrap_or_else(|back| back.duration()) >= SMALLEST_STEP
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_in_either_direction_counts_once_and_a_pause_does_not() {
+        let mut steps = ClockSteps::new();
+        let start = steps;
+        for (monotonic, wall, is_step) in [
+            (600, 600, false),
+            (601, 603, false),
+            (602, 9000, true),
+            (603, 9001, false),
+            (604, 604, true),
+        ] {
+            let now = ClockSteps {
+                wall: start.wall + Duration::from_secs(wall),
+                monotonic: start.monotonic + Duration::from_secs(monotonic),
+            };
+            assert_eq!(steps.advance(now), is_step, "at {monotonic}");
+        }
+    }
+}
