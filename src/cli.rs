@@ -85,7 +85,7 @@ pub enum Command {
     SecretsEncrypt(secrets_encrypt::SecretsEncryptArgs),
     /// Show and change the cluster's CA, its service-account key and the masters' certificates.
     Certificate(certificate::CertificateArgs),
-    /// Show the cluster at a glance: API, nodes, certificates.
+    /// Show the cluster at a glance: API, nodes, certificates, and all problems with their fixes.
     Status(StatusArgs),
     /// End the containers, mounts and network that a stopped server or agent has left running.
     Halt(install::HaltArgs),
@@ -454,7 +454,7 @@ fn log_level(text: &str) -> Result<String, String> {
 pub struct StatusArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Print nothing but errors; exit with 0 only if this is ready.
+    /// Print nothing but errors; exit with 0 only if this is ready. Without it, any problem of a master or node is a failure.
     #[arg(long, value_enum, value_name = "WHAT")]
     pub check: Option<Check>,
 }

@@ -1,8 +1,12 @@
 //! What the machine says about itself: its name, the address that others reach it at, and what its programs print.
 
+mod address;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, Result, ensure};
+
+pub use address::{address_changed, wait_for_address, wait_until_assigned};
 
 /// The host's name in the form that node names have.
 pub fn node_name() -> Result<String> {
@@ -53,11 +57,12 @@ fn addresses() -> impl Iterator<Item = (String, IpAddr)> {
 
 /// The address that a master tells others, by its flags.
 pub fn advertised(given: Option<IpAddr>, bound: IpAddr) -> Result<IpAddr> {
-    match given {
-        Some(address) => Ok(address),
-        None if bound.is_unspecified() => default_address(),
-        None => Ok(bound),
-    }
+    fixed_address(given, bound).map_or_else(default_address, Ok)
+}
+
+/// The same if the flags decide it.
+pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
+    given.or((!bound.is_unspecified()).then_some(bound))
 }
 
 /// Runs one of the machine's programs; what it printed.

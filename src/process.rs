@@ -1,6 +1,9 @@
 //! The process among others: signals, and what systemd wants to know.
 
-use anyhow::{Context, Result};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Context, Error, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -38,6 +41,24 @@ pub fn raise_file_limit() {
     };
     // Allowed to everyone. If it fails, connections wait earlier.
     let _ = setrlimit(Resource::Nofile, raised);
+}
+
+/// Replaces this process with a new start of the same command line; it keeps its id. Returns only if that fails.
+pub fn restart() -> Error {
+    // The path keeps the process's name. Once a package has replaced the file it leads nowhere, and the version must not
+    // change by accident.
+    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut arguments = std::env::args_os();
+    if let Some(name) = arguments.next() {
+        command.arg0(name);
+    }
+    Error::new(command.args(arguments).exec()).context("cannot restart")
+}
+
+/// Sets the line that `systemctl status` shows.
+pub fn notify_status(status: &str) {
+    notify(&[sd_notify::NotifyState::Status(status)]);
 }
 
 /// Tells systemd (if it started us) that the service is up.

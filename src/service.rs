@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 use crate::machine::output;
+use crate::{cli, config_file};
 
 pub const CONFIG_DIR: &str = "/etc/xebec";
 /// Where a package has the binary.
@@ -55,6 +56,26 @@ impl Service {
         self.config_file().with_extension("env")
     }
 
+    /// Names the data directory once the service has data there.
+    pub fn data_dir_record(self) -> PathBuf {
+        self.config_file().with_extension("data-dir")
+    }
+
+    /// The drop-in that orders the service after the mounts of its data directory.
+    pub fn mounts_file(self) -> PathBuf {
+        self.unit_file()
+            .with_extension("service.d")
+            .join("data-dir.conf")
+    }
+
+    /// The data directory of its configuration.
+    pub fn data_dir(self) -> Result<PathBuf> {
+        let settings = config_file::read(&self.config_file(), &cli::subcommand(self.role))?;
+        let named = settings.get("data-dir").and_then(|dir| dir.as_str());
+        // A service runs in the root directory.
+        Ok(Path::new("/").join(named.unwrap_or(cli::DATA_DIR)))
+    }
+
     pub fn unit_file(self) -> PathBuf {
         format!("/etc/systemd/system/{}.service", self.name()).into()
     }
@@ -70,6 +91,16 @@ impl Service {
 
     pub fn property(self, name: &str) -> Result<String> {
         self.control(&["show", "--value", "--property", name])
+    }
+
+    /// Several properties by one call, in the order of `names`.
+    pub fn properties<const N: usize>(self, names: [&str; N]) -> Result<[String; N]> {
+        let shown = self.control(&["show", "--property", &names.join(",")])?;
+        Ok(names.map(|name| {
+            let mut lines = shown.lines().filter_map(|line| line.split_once('='));
+            let found = lines.find(|(key, _)| *key == name);
+            found.map_or("", |(_, value)| value).to_owned()
+        }))
     }
 
     /// Its process, while it has one.

@@ -23,31 +23,48 @@ impl ClusterArgs {
             .unwrap_or_else(|| self.data_dir.join("server/admin.kubeconfig"))
     }
 
-    fn read(&self) -> Result<Kubeconfig> {
+    /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.
+    async fn config(&self) -> Result<Config> {
         let path = self.path();
-        Kubeconfig::read_from(&path)
-            .with_context(|| format!("no cluster here: cannot read {}", path.display()))
+        let mut kubeconfig = Kubeconfig::read_from(&path)
+            .with_context(|| format!("no cluster here: cannot read {}", path.display()))?;
+        for cluster in kubeconfig.clusters.iter_mut().flat_map(|c| &mut c.cluster) {
+            if cluster
+                .proxy_url
+                .as_ref()
+                .is_some_and(|url| !url.is_empty())
+            {
+                eprintln!("warning: proxy-url in {} is not used", path.display());
+            }
+            // `kube` reads the environment unless the kubeconfig names a proxy, and fails on values that it cannot parse.
+            cluster.proxy_url = Some("http://unused".to_owned());
+        }
+        let mut config =
+            Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        config.proxy_url = None;
+        Ok(config)
     }
 
     /// A client as the kubeconfig's user.
     pub async fn client(&self) -> Result<Client> {
-        let config =
-            Config::from_custom_kubeconfig(self.read()?, &KubeConfigOptions::default()).await?;
-        Ok(Client::try_from(config)?)
+        Ok(Client::try_from(self.config().await?)?)
     }
 
     /// The same at another master, by the URL of its API.
     pub async fn client_of(&self, url: &str) -> Result<Client> {
-        let mut config =
-            Config::from_custom_kubeconfig(self.read()?, &KubeConfigOptions::default()).await?;
+        let mut config = self.config().await?;
         config.cluster_url = url.parse()?;
         Ok(Client::try_from(config)?)
     }
 
+    /// The port of the API that the kubeconfig names.
+    pub async fn port(&self) -> Result<u16> {
+        Ok(self.config().await?.cluster_url.port_u16().unwrap_or(443))
+    }
+
     /// SHA-256 of the public key of the cluster's CA.
     pub async fn ca_hash(&self) -> Result<[u8; 32]> {
-        let config =
-            Config::from_custom_kubeconfig(self.read()?, &KubeConfigOptions::default()).await?;
+        let config = self.config().await?;
         let ca = config
             .root_cert
             .and_then(|certificates| certificates.into_iter().next());

@@ -1,5 +1,6 @@
 //! `xebec install`: binary, unit and configuration of a master or node, and its start. Run again, it changes only what differs.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use super::{check, status};
 use crate::cli::install::{InstallArgs, Role};
 use crate::cli::{ClusterArgs, ServerArgs};
+use crate::data_disk::{DataDisk, Missing, VOLUMES};
 use crate::join_token::JoinToken;
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
 use crate::{config_file, data_dir, machine, patience};
@@ -17,6 +19,8 @@ use crate::{config_file, data_dir, machine, patience};
 const IMAGES: &str = "/usr/share/xebec/images";
 const TOKEN: &str = "XEBEC_TOKEN=";
 const START_LIMIT: Duration = Duration::from_secs(180);
+/// Each poll is a process, and work for PID 1.
+const SYSTEMD_POLL: Duration = Duration::from_secs(1);
 
 pub async fn run(args: InstallArgs) -> Result<()> {
     let (role, service) = (&args.role, args.role.service());
@@ -37,6 +41,11 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|runs| runs == Path::new(program))
     });
     changed |= place_unit(service, program)?;
+    place(
+        &service.mounts_file(),
+        mounts(role.data_dir())?.as_bytes(),
+        0o644,
+    )?;
     if let Some(settings) = &args.settings {
         fs::create_dir_all(CONFIG_DIR)?;
         if let Ok(previous) = fs::read(service.config_file()) {
@@ -50,6 +59,10 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     }
     if token.is_some() {
         set_token(service, token.as_ref())?;
+        // With a token the operator asks for a join, also where data have been.
+        if !role.has_begun() {
+            atomic_file::remove(&service.data_dir_record())?;
+        }
     }
     if role.node().is_some() {
         provide_images(role.data_dir())?;
@@ -107,7 +120,40 @@ fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
             "--cluster-reset runs once: stop the service and give it to `xebec server`"
         );
     }
+    match DataDisk::new(service, Some(&service.config_file()), role.data_dir()).check() {
+        Err(Missing::Data { .. }) if role.token().is_some() => {}
+        Err(missing) => bail!("{missing}: {}", missing.fix()),
+        Ok(()) => {}
+    }
     data_dir::check(role.data_dir())
+}
+
+/// A drop-in that makes the service wait for the disks of its data. systemd does not follow links there.
+fn mounts(data_dir: &Path) -> Result<String> {
+    let data_dir = std::path::absolute(data_dir)?;
+    let parts = ["server/store", VOLUMES].map(|part| data_dir.join(part));
+    let resolved = parts
+        .iter()
+        .chain([&data_dir])
+        .filter_map(|path| path.canonicalize().ok());
+    let mut paths: BTreeSet<_> = resolved.collect();
+    // What lies below the data directory is named whether it exists yet or not.
+    paths.extend(parts);
+    paths.insert(data_dir);
+    let mut text = "# Written by `xebec install`.\n[Unit]\n".to_owned();
+    // systemd takes only normalized paths.
+    for path in paths
+        .iter()
+        .filter(|path| !path.iter().any(|part| part == ".."))
+    {
+        let path = path.display().to_string();
+        let quoted = path
+            .replace('\\', r"\\")
+            .replace('"', "\\\"")
+            .replace('%', "%%");
+        text += &format!("RequiresMountsFor=\"{quoted}\"\n");
+    }
+    Ok(text)
 }
 
 /// The path that the service runs.
@@ -181,9 +227,10 @@ async fn start(service: Service) -> Result<()> {
     let (name, before) = (service.name(), service.property("InvocationID")?);
     println!("Starting {name}.");
     service.control(&["restart", "--no-block"])?;
-    let is_ready = patience::until(START_LIMIT, async || {
-        ensure!(service.property("InvocationID")? != before);
-        match service.property("SubState")?.as_str() {
+    let is_ready = patience::every(SYSTEMD_POLL, START_LIMIT, async || {
+        let [invocation, state] = service.properties(["InvocationID", "SubState"])?;
+        ensure!(invocation != before);
+        match state.as_str() {
             "running" => Ok(true),
             "auto-restart" | "failed" | "dead" => Ok(false),
             state => bail!("{state}"),
@@ -212,7 +259,7 @@ async fn greet(args: &ServerArgs) -> Result<()> {
                 .find(|node| node.metadata.name.as_ref() == Some(&name));
             ensure!(
                 own.is_some_and(status::is_ready),
-                "the node {name} is not Ready: see `journalctl -u xebec-server`"
+                "the node {name} is not Ready: `xebec status` shows why"
             );
             Ok(())
         })
@@ -223,4 +270,21 @@ async fn greet(args: &ServerArgs) -> Result<()> {
         cluster.path().display()
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_service_waits_for_the_disks_behind_links() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, disk) = (root.path().join("100% data"), root.path().join("disk"));
+        std::fs::create_dir_all(data.join("agent")).unwrap();
+        std::fs::create_dir(&disk).unwrap();
+        std::os::unix::fs::symlink(&disk, data.join("agent/storage")).unwrap();
+        let text = super::mounts(&data).unwrap();
+        for path in ["100%% data", "100%% data/server/store", "disk"] {
+            let line = format!("RequiresMountsFor=\"{}/{path}\"\n", root.path().display());
+            assert!(text.contains(&line), "{text}");
+        }
+    }
 }

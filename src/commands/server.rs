@@ -1,15 +1,20 @@
 //! `xebec server`: opens the store, starts the control plane on it, and a node agent beside them.
 
+mod address;
+mod own_node;
+
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use api_server::{Pki, StoreTls};
+use api_server::{Pki, StoreTls, TASK_FIX};
 use control_plane::{ControlPlane, ControlPlaneConfig, Leadership};
 use etcd_api::{Front, Options};
+use futures::FutureExt;
 use health::Health;
-use node::{AgentConfig, Identity, Pem};
 use raft_store::Store;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -17,10 +22,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::cli::{Component, ServerArgs};
+use crate::data_disk::DataDisk;
 use crate::embedded_store::{EmbeddedStore, fence_of_term};
 use crate::masters::{self, ClusterSettings};
-use crate::process::{StopSignals, notify_ready, notify_stopping};
-use crate::{backups, data_dir, logging, machine};
+use crate::process::{self, StopSignals, notify_ready, notify_stopping};
+use crate::service::Service;
+use crate::{backups, data_dir, health_socket, logging, machine};
+
+/// What an election takes at most.
+const ELECTION: Duration = Duration::from_secs(3);
 
 /// What the flags leave open, found out.
 struct Identified {
@@ -29,56 +39,109 @@ struct Identified {
     node_ip: IpAddr,
     /// The checks of this master.
     health: Health,
+    /// Those of its node, which are no reason to send API requests elsewhere.
+    node_health: Health,
+}
+
+/// Why a master that runs stops without an error.
+enum End {
+    Signal,
+    NewAddress,
 }
 
 pub async fn run(args: ServerArgs) -> Result<()> {
     logging::init(&args.log)?;
-    let identified = identify(&args)?;
+    if !args.disable_agent && !machine::is_root() {
+        bail!(
+            "running containers needs root: run as root, or with --disable-agent as a master without a node"
+        );
+    }
     let mut signals = StopSignals::install()?;
+    let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
+    let (health, node_health) = (Health::default(), Health::default());
+    let node = (!args.disable_agent).then(|| node_health.clone());
+    let _socket = health_socket::serve(&args.data_dir, &name, Some(health.clone()), node);
+    let disk = DataDisk::new(Service::SERVER, args.config.as_deref(), &args.data_dir);
+    if !args.cluster_reset {
+        tokio::select! {
+            () = disk.wait(&health) => {}
+            () = signals.received() => return Ok(()),
+        }
+    }
     let _used = data_dir::open(&args.data_dir, "server")?;
     let server = args.data_dir.join("server");
     if args.cluster_reset {
         return masters::reset(&server).await;
     }
-    let opened = tokio::select! {
-        opened = open(&args, &identified, &server) => opened?,
+    let advertise_address = tokio::select! {
+        address = address::wait(&args, &health) => address,
         () = signals.received() => return Ok(()),
     };
+    let identified = Identified {
+        node_name: name,
+        advertise_address,
+        node_ip: args.node_ip.unwrap_or(advertise_address),
+        health,
+        node_health,
+    };
+    match serve(&args, &identified, &server, &disk, &mut signals).await? {
+        End::Signal => Ok(()),
+        // The address is in listeners, certificates, the member's URL and the Node: a start takes care of all of them.
+        End::NewAddress => Err(process::restart()),
+    }
+}
+
+async fn serve(
+    args: &ServerArgs,
+    identified: &Identified,
+    server: &Path,
+    disk: &DataDisk,
+    signals: &mut StopSignals,
+) -> Result<End> {
+    let mut moved = pin!(address::changed(args, identified));
+    let opened = tokio::select! {
+        opened = open(args, identified, server) => opened?,
+        () = signals.received() => return Ok(End::Signal),
+    };
+    disk.record();
     let store = opened.store.clone();
     let lifetime = Lifetime::default();
     let begun = tokio::select! {
-        begun = start(&args, &identified, &server, opened, &lifetime) => begun.map(Some),
-        why = store.ended() => Err(masters::removed(&server, &why)),
-        () = signals.received() => Ok(None),
+        begun = start(args, identified, server, opened, &lifetime) => begun.map_err(Err),
+        why = store.ended() => Err(Err(masters::removed(server, &why))),
+        () = &mut moved => Err(Ok(End::NewAddress)),
+        () = signals.received() => Err(Ok(End::Signal)),
     };
     let Running {
         control_plane,
-        mut agent,
+        agent,
         sign,
     } = match begun {
-        Ok(Some(running)) => running,
-        not_begun => {
+        Ok(running) => running,
+        Err(outcome) => {
             lifetime.end().await;
             store.shutdown().await;
-            return not_begun.map(drop);
+            return outcome;
         }
     };
     notify_ready();
     tracing::info!(kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
 
     let outcome = tokio::select! {
-        () = signals.received() => Ok(()),
-        why = store.ended() => Err(masters::removed(&server, &why)),
-        ended = join(agent.as_mut()) => ended.and_then(|()| bail!("the node agent has ended")),
+        () = signals.received() => Ok(End::Signal),
+        why = store.ended() => Err(masters::removed(server, &why)),
+        () = &mut moved => Ok(End::NewAddress),
     };
     tracing::info!("stopping; a second signal stops at once");
-    notify_stopping();
+    if !matches!(outcome, Ok(End::NewAddress)) {
+        notify_stopping();
+    }
     let stop = async {
         lifetime.shutdown.cancel();
         // Clients go to another master, and another one leads, while this one still lets requests end.
         let _ = sign.await;
         store.hand_over().await;
-        if let Some(agent) = agent.filter(|agent| !agent.is_finished()) {
+        if let Some(agent) = agent {
             let _ = agent.await;
         }
         lifetime.end().await;
@@ -124,7 +187,7 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
 /// What runs on the store.
 struct Running {
     control_plane: ControlPlane,
-    agent: Option<AgentTask>,
+    agent: Option<JoinHandle<()>>,
     /// Takes this master's sign of life away when it stops.
     sign: JoinHandle<()>,
 }
@@ -161,7 +224,7 @@ async fn start(
     if args.store_client_port != 0 {
         serve_store(args, identified, &store, tls, lifetime).await?;
     }
-    masters::await_majority(&store).await;
+    await_quorum(&store, &identified.health).await;
     let name = &identified.node_name;
     let versions = masters::Versions::negotiate(&store, name).await?;
     catch_up_on_keys(&store, server, &pki).await?;
@@ -195,8 +258,14 @@ async fn start(
     let agent = async {
         settings.save(server)?;
         masters::keep_bundle(&store, server).await?;
-        tokio::spawn(masters::follow_keys(store.clone(), server.to_owned(), pki));
-        start_agent(args, identified, &settings, &control_plane, lifetime)
+        follow_keys(&store, server, pki, &identified.health, lifetime);
+        own_node::start(
+            args,
+            identified,
+            &settings,
+            &control_plane,
+            &lifetime.shutdown,
+        )
     };
     let agent = match agent.await {
         Ok(agent) => agent,
@@ -217,8 +286,43 @@ async fn start(
     Ok(Running {
         control_plane,
         agent,
-        sign: tokio::spawn(masters::keep_sign(store, name.clone(), api, stop.clone())),
+        sign: keep_sign(store, identified, api, stop.clone()),
     })
+}
+
+/// Shows the wait if it takes longer than an election.
+async fn await_quorum(store: &Store, health: &Health) {
+    let check = api_server::quorum_check(health);
+    let mut quorum = pin!(masters::await_majority(store));
+    if tokio::time::timeout(ELECTION, &mut quorum).await.is_err() {
+        check.fail("no quorum: the API starts when a majority of the masters is up");
+        quorum.await;
+    }
+    check.pass();
+}
+
+fn follow_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
+    let (store, server) = (store.clone(), server.to_owned());
+    let follow = move || masters::follow_keys(store.clone(), server.clone(), pki.clone());
+    let check = health.check("master-keys", TASK_FIX);
+    lifetime
+        .tasks
+        .spawn(check.keep_running(lifetime.shutdown.clone(), follow));
+}
+
+fn keep_sign(
+    store: Store,
+    identified: &Identified,
+    api: SocketAddr,
+    stop: CancellationToken,
+) -> JoinHandle<()> {
+    let (name, check) = (
+        identified.node_name.clone(),
+        identified.health.check("master-lease", TASK_FIX),
+    );
+    tokio::spawn(check.supervise(stop.clone(), move || {
+        masters::keep_sign(store.clone(), name.clone(), api, stop.clone()).map(anyhow::Ok)
+    }))
 }
 
 async fn catch_up_on_keys(store: &Store, server: &Path, pki: &Pki) -> Result<()> {
@@ -247,31 +351,22 @@ async fn serve_store(
         )
     })?;
     let front = Front::new(store.clone(), Options::default(), lifetime.shutdown.clone());
-    lifetime.tasks.spawn(async move {
-        if let Err(error) = front.serve(listener, Some(tls.server)).await {
-            tracing::error!(%error, "clients of the store are served no more");
+    let mut first = Some(listener);
+    let serve = move || {
+        let (first, front, tls) = (first.take(), front.clone(), tls.server.clone());
+        async move {
+            let listener = match first {
+                Some(listener) => listener,
+                None => tokio::net::TcpListener::bind(address).await?,
+            };
+            anyhow::Ok(front.serve(listener, Some(tls)).await?)
         }
-    });
-    Ok(())
-}
-
-fn identify(args: &ServerArgs) -> Result<Identified> {
-    if !args.disable_agent && !machine::is_root() {
-        bail!(
-            "running containers needs root: run as root, or with --disable-agent as a master without a node"
-        );
-    }
-    let advertise_address = machine::advertised(args.advertise_address, args.bind_address)?;
-    let node_name = match &args.node_name {
-        Some(name) => name.clone(),
-        None => machine::node_name()?,
     };
-    Ok(Identified {
-        node_name,
-        advertise_address,
-        node_ip: args.node_ip.unwrap_or(advertise_address),
-        health: Health::default(),
-    })
+    let check = identified.health.check("etcd-listener", TASK_FIX);
+    lifetime
+        .tasks
+        .spawn(check.supervise(lifetime.shutdown.clone(), serve));
+    Ok(())
 }
 
 /// Raft leadership as the control plane takes it: the fence of the term, while this member leads.
@@ -317,56 +412,5 @@ fn control_plane_config(
         default_tolerations: args.node_loss.default_tolerations(),
         version: format!("v1.36.0+xebec.{}", env!("CARGO_PKG_VERSION")),
         health: identified.health.clone(),
-    }
-}
-
-type AgentTask = JoinHandle<Result<(), node::AgentError>>;
-
-/// Starts the node agent; it talks to this server like any other client. Without one, the answer is none.
-fn start_agent(
-    args: &ServerArgs,
-    identified: &Identified,
-    settings: &ClusterSettings,
-    control_plane: &ControlPlane,
-    lifetime: &Lifetime,
-) -> Result<Option<AgentTask>> {
-    if args.disable_agent {
-        return Ok(None);
-    }
-    let server = control_plane.local_address();
-    let node = control_plane.node_identity(&identified.node_name, &[identified.node_ip])?;
-    // Files, so that renewed certificates are used without a restart.
-    let identity = |files: &api_server::KeyPairFiles| Identity {
-        cert: Pem::Path(files.certificate.clone()),
-        key: Pem::Path(files.key.clone()),
-    };
-    let mut config = AgentConfig::new(
-        format!("https://{server}"),
-        Pem::Path(node.ca.clone()),
-        identity(&node.client),
-        identity(&node.serving),
-        identified.node_name.clone(),
-        identified.node_ip,
-        agent_dir(args),
-    );
-    args.agent.configure(&mut config);
-    config.cluster_dns = Some(settings.cluster_dns);
-    config.cluster_domain = settings.cluster_domain.clone();
-    config.cluster_cidr = settings.cluster_cidr.clone();
-    config.service_cidr = settings.service_cidr.clone();
-    control_plane.join_pod_network();
-    let shutdown = lifetime.shutdown.clone();
-    Ok(Some(tokio::spawn(node::run(config, None, shutdown))))
-}
-
-fn agent_dir(args: &ServerArgs) -> PathBuf {
-    args.data_dir.join("agent")
-}
-
-/// Waits for the agent's end; without an agent, forever.
-async fn join(agent: Option<&mut AgentTask>) -> Result<()> {
-    match agent {
-        Some(agent) => Ok(agent.await.context("the node agent")??),
-        None => std::future::pending().await,
     }
 }

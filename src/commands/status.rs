@@ -1,140 +1,148 @@
-//! `xebec status`: the cluster at a glance, or one readiness check for scripts.
+//! `xebec status`: the cluster at a glance with its problems, or one readiness check for scripts.
+//!
+//! It is needed most when little works, so every source is asked on its own, and one that fails is a problem to show.
 
+mod local;
+mod masters;
+mod nodes;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use api_machinery::human_duration;
-use comfy_table::{Table, presets::NOTHING};
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
-use kube::{Api, Client};
+use anyhow::{Context, Result, bail, ensure};
+use kube::Client;
 
-use super::{certificate, member};
+use super::certificate;
 use crate::cli::{Check, ClusterArgs, StatusArgs};
+use local::Local;
 
-/// A server that does not answer within this is not ready.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+pub use nodes::{is_ready, list as nodes};
 
-/// A master that does not answer within this is shown without its store.
-const MASTER_LIMIT: Duration = Duration::from_secs(2);
+/// A server that does not respond within this is not ready.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Lines of the form `who: check: cause. Fix: …`. Two sources may report the same.
+#[derive(Default)]
+struct Problems(BTreeSet<String>);
+
+impl Problems {
+    fn add(&mut self, who: &str, problem: impl Display) {
+        self.0
+            .insert(format!("{who}: {problem}").replace('\n', " "));
+    }
+
+    /// The value, or a problem in its place.
+    fn unless_failed<T>(&mut self, outcome: Result<T>, fix: &str) -> Option<T> {
+        let add = |error| self.add("API", format_args!("{error:#}. Fix: {fix}"));
+        outcome.map_err(add).ok()
+    }
+}
 
 pub async fn run(args: StatusArgs) -> Result<()> {
+    let Some(check) = args.check else {
+        return show(args.cluster).await;
+    };
     let client = args.cluster.client().await?;
-    tokio::time::timeout(ANSWER_LIMIT, async {
-        match args.check {
-            Some(Check::Api) => api(&client).await.map(drop),
-            Some(Check::Node) => match nodes(&client).await?.iter().any(is_ready) {
-                true => Ok(()),
-                false => bail!("no node is Ready"),
-            },
-            None => show(&args.cluster, &client).await,
+    match check {
+        Check::Api => in_time(api(&client)).await,
+        Check::Node => {
+            let nodes = in_time(nodes(&client)).await?;
+            ensure!(nodes.iter().any(is_ready), "no node is Ready");
+            Ok(())
         }
-    })
-    .await
-    .context("the API does not answer")?
-}
-
-pub async fn api(client: &Client) -> Result<String> {
-    let request = http::Request::get("/readyz").body(Vec::new())?;
-    client
-        .request_text(request)
-        .await
-        .context("the API is not ready")
-}
-
-pub async fn nodes(client: &Client) -> Result<Vec<Node>> {
-    let nodes = Api::<Node>::all(client.clone())
-        .list(&Default::default())
-        .await;
-    Ok(nodes.context("the API does not list nodes")?.items)
-}
-
-pub fn is_ready(node: &Node) -> bool {
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
-    conditions
-        .iter()
-        .any(|c| c.type_ == "Ready" && c.status == "True")
-}
-
-/// The masters, and how far the store of each is.
-async fn masters(cluster: &ClusterArgs, client: &Client) -> Result<String> {
-    let masters = member::list(client).await?;
-    let mut table = Table::new();
-    table.load_preset(NOTHING).set_header([
-        "MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT",
-    ]);
-    let asked = masters.members.iter().map(|member| async {
-        let client = cluster.client_of(member.api_url.as_deref()?).await.ok()?;
-        let answer = tokio::time::timeout(MASTER_LIMIT, member::list(&client)).await;
-        Some(answer.ok()?.ok()?.own)
-    });
-    let answers = futures::future::join_all(asked).await;
-    let mut failures = String::new();
-    for (member, own) in masters.members.iter().zip(answers) {
-        let [revision, term, size, snapshot] = match &own {
-            Some(own) => [
-                own.revision.to_string(),
-                own.raft_term.to_string(),
-                format!("{} MB", own.db_size_bytes.div_ceil(1_000_000)),
-                match own.snapshots.as_ref().map(|report| report.last_good) {
-                    Some(Some(taken)) => format!("{} ago", human_duration(taken, Timestamp::now())),
-                    Some(None) => "none yet".to_owned(),
-                    None => "off".to_owned(),
-                },
-            ],
-            None => ["<none>", "", "", ""].map(str::to_owned),
-        };
-        if let Some(error) = own.and_then(|own| own.snapshots?.error) {
-            failures += &format!("\nThe last snapshot of {} failed: {error}", member.name);
-        }
-        let version = member.version.as_deref().unwrap_or_default();
-        table.add_row([
-            &member.name,
-            member.role(),
-            member.api(),
-            &revision,
-            &term,
-            &size,
-            version,
-            &snapshot,
-        ]);
     }
-    Ok(format!("{table}{failures}"))
 }
 
-async fn show(cluster: &ClusterArgs, client: &Client) -> Result<()> {
-    let version = client
-        .apiserver_version()
-        .await
-        .context("the API does not answer")?;
-    api(client).await?;
-    println!("API: ready, {}", version.git_version);
-    println!("{}\n", masters(cluster, client).await?);
-    let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["NODE", "STATUS", "ADDRESS", "VERSION"]);
-    for node in nodes(client).await? {
-        let status = node.status.as_ref();
-        let address = status
-            .and_then(|s| s.addresses.as_ref())
-            .and_then(|a| a.first())
-            .map(|a| a.address.clone());
-        let version = status
-            .and_then(|s| s.node_info.as_ref())
-            .map(|info| info.kubelet_version.clone());
-        table.add_row([
-            node.metadata.name.clone().unwrap_or_default(),
-            if is_ready(&node) { "Ready" } else { "NotReady" }.to_owned(),
-            address.unwrap_or_default(),
-            version.unwrap_or_default(),
-        ]);
-    }
-    println!("{table}\n");
-    println!("{}", certificate::table(&certificate::ask(client).await?));
+async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    let response = tokio::time::timeout(TIMEOUT, request).await;
+    response.context("the API does not answer")?
+}
+
+/// Fails unless the master is ready.
+pub async fn api(client: &Client) -> Result<()> {
+    let readyz = masters::readyz(client).await?;
+    ensure!(
+        readyz.is_ready,
+        "the API is not ready: {}",
+        readyz.problems.join("; ")
+    );
     Ok(())
+}
+
+async fn show(mut cluster: ClusterArgs) -> Result<()> {
+    let mut problems = Problems::default();
+    let local = Local::ask(&mut cluster, &mut problems).await;
+    if local.expects_no_api(&cluster) {
+        println!("{}", local.summary());
+    } else {
+        let client = cluster.client().await?;
+        let version = in_time(async { Ok(client.apiserver_version().await?) }).await;
+        match version {
+            Ok(version) => {
+                show_cluster(
+                    &cluster,
+                    &client,
+                    &version.git_version,
+                    &local,
+                    &mut problems,
+                )
+                .await;
+            }
+            Err(error) => {
+                println!("API: does not answer");
+                let cause = error.root_cause();
+                problems.add("API", format_args!("{cause}. Fix: {}", local.api_fix()));
+            }
+        }
+    }
+    if problems.0.is_empty() {
+        return Ok(());
+    }
+    println!("\nPROBLEMS");
+    problems.0.iter().for_each(|line| println!("{line}"));
+    match problems.0.len() {
+        1 => bail!("1 problem"),
+        count => bail!("{count} problems"),
+    }
+}
+
+async fn show_cluster(
+    cluster: &ClusterArgs,
+    client: &Client,
+    version: &str,
+    local: &Local,
+    problems: &mut Problems,
+) {
+    const FIX: &str = "see the other problems, and the master's log";
+    let readyz = in_time(masters::readyz(client)).await;
+    let readyz = problems.unless_failed(readyz, FIX);
+    let is_ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
+    let state = if is_ready { "ready" } else { "not ready" };
+    println!("API: {state}, {version}");
+    let (masters, nodes, certificates) = tokio::join!(
+        masters::ask(cluster, client),
+        in_time(async {
+            match is_ready {
+                true => nodes(client).await,
+                false => nodes::list_cached(client).await,
+            }
+        }),
+        in_time(certificate::ask(client)),
+    );
+    match problems.unless_failed(masters, FIX) {
+        Some(masters) => println!("{}\n", masters::table(&masters, problems)),
+        None => (readyz.iter().flat_map(|r| &r.problems)).for_each(|p| problems.add("API", p)),
+    }
+    if let Some(nodes) = problems.unless_failed(nodes, FIX) {
+        if !is_ready {
+            println!("Nodes as this master last saw them:");
+        }
+        println!("{}\n", nodes::table(&nodes));
+        let reported = |name: &str| local.has_problems_of_node(name);
+        nodes::add_problems(&nodes, reported, problems);
+    }
+    if let Some(certificates) = problems.unless_failed(certificates, FIX) {
+        println!("{}", certificate::table(&certificates));
+    }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::{halt, member};
+use crate::cli::ClusterArgs;
 use crate::cli::install::{HaltArgs, UninstallArgs};
-use crate::cli::{self, ClusterArgs, DATA_DIR};
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
-use crate::{config_file, machine, patience};
+use crate::{machine, patience};
 
 const LEAVE_LIMIT: Duration = Duration::from_secs(20);
 
@@ -27,10 +27,7 @@ pub async fn run(UninstallArgs { purge }: UninstallArgs) -> Result<()> {
 
 async fn remove(service: Service, purge: bool) -> Result<()> {
     let (name, config) = (service.name(), service.config_file());
-    let settings = config_file::read(&config, &cli::subcommand(service.role))?;
-    let named = settings.get("data-dir").and_then(|dir| dir.as_str());
-    // A service runs in the root directory.
-    let data_dir = Path::new("/").join(named.unwrap_or(DATA_DIR));
+    let data_dir = service.data_dir()?;
     if purge && service == Service::SERVER && service.pid().is_some() {
         leave_cluster(&data_dir).await.context(
             "nothing was removed, since this master could not leave its cluster (to go on: systemctl stop xebec-server)",
@@ -50,10 +47,11 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         purge,
     })
     .await?;
-    let mut files = vec![service.unit_file()];
+    let mut files = vec![service.unit_file(), service.mounts_file()];
     files.extend([PACKAGED, LOCAL].map(|program| PathBuf::from(format!("{program}.previous"))));
     if purge {
         files.extend([
+            service.data_dir_record(),
             service.environment_file(),
             service.previous_config_file(),
             config,
@@ -63,6 +61,8 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     files
         .iter()
         .try_for_each(|file| atomic_file::remove(file))?;
+    // It stays if it holds the operator's own drop-ins.
+    let _ = service.mounts_file().parent().map(std::fs::remove_dir);
     service::reload()?;
     if purge {
         // Only empty ones go.

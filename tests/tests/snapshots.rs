@@ -27,7 +27,8 @@ fn a_lost_cluster_comes_back_from_a_scheduled_snapshot() -> Result<()> {
     );
     let status = || xebec(&kubeconfig, &["status"]);
     eventually("the failure is told", PATIENCE, || {
-        contains(&status()?, "snapshot of node-1 failed: cannot create")
+        let said = status().err().context("it exits with 0")?.to_string();
+        contains(&said, "snapshot of node-1 failed: cannot create")
     })?;
     kubectl.run("create secret generic kept --from-literal=k=v")?;
     let keys = server.join("encryption.key");

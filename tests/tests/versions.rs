@@ -52,7 +52,9 @@ fn custom_resources_are_written_only_while_every_master_can_read_them() -> Resul
     let mut second =
         Machine::start_program(old.clone(), network.host(12)?, "server", "second", &flags)?;
     refused()?;
-    contains(&xebec(&first.kubeconfig(), &["status"])?, "0.1.0")?;
+    eventually("both are healthy", PATIENCE, || {
+        contains(&xebec(&first.kubeconfig(), &["status"])?, "0.1.0")
+    })?;
     second.upgrade(binary()?)?;
     written()?;
     second.upgrade(old)?;

@@ -58,6 +58,15 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Makes OpenSSH give up on a dead link after 30 s. The first value of an option wins, so the user's own hold.
+fn with_keepalive(command: &str) -> String {
+    let program = command.split_whitespace().next().unwrap_or_default();
+    match program.rsplit('/').next() {
+        Some("ssh") => format!("{command} -o ServerAliveInterval=5 -o ServerAliveCountMax=6"),
+        _ => command.to_owned(),
+    }
+}
+
 impl Remote<'_> {
     fn spawn(self, step: &[&str], input: Stdio) -> Result<Child> {
         let role = if self.machine.is_master {
@@ -74,7 +83,7 @@ impl Remote<'_> {
         if !machine::has_address(self.machine.address) {
             line = format!(
                 "exec {} {} {}",
-                self.ssh,
+                with_keepalive(self.ssh),
                 self.machine.address,
                 quoted(&line)
             );
@@ -153,5 +162,17 @@ impl Remote<'_> {
         };
         let said = self.finish(self.spawn(&["stage", kind], input)?).await?;
         Build::parse(said.lines().last().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_openssh_gets_its_options() {
+        for (command, gets) in [("ssh", true), ("/bin/ssh -l a", true), ("tsh ssh", false)] {
+            let line = super::with_keepalive(command);
+            assert!(line.starts_with(command));
+            assert_eq!(line.contains("ServerAliveInterval"), gets, "{line}");
+        }
     }
 }

@@ -1,1 +1,243 @@
 //! Masters whose clocks and addresses change, and what their health says.
+
+use std::os::unix::fs::{FileExt, symlink};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{
+    Cluster, Host, Machine, Network, Output, Process, binary, contains, eventually, ready_nodes,
+    run, token, xebec,
+};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const DAY_SECONDS: i64 = 86_400;
+
+/// `xebec status` as it is run on the machine itself.
+fn status(machine: &Machine) -> Result<Output> {
+    let mut command = machine.host.command(binary()?);
+    let command = command.env_remove("KUBECONFIG").arg("status");
+    run(command.arg("--data-dir").arg(machine.data_dir()), "")
+}
+
+/// Waits until `xebec status` fails and names this problem.
+fn shows(machine: &Machine, problem: &str) -> Result<String> {
+    eventually("the problem shows", PATIENCE, || {
+        let said = status(machine)?;
+        contains(&said.stdout, problem)?;
+        ensure!(!said.success, "it exits with 0: {}", said.stdout);
+        Ok(said.stdout)
+    })
+}
+
+fn is_healthy(machine: &Machine) -> Result<String> {
+    eventually("no problem is left", PATIENCE, || status(machine)?.ok())
+}
+
+/// The body and the status code of an anonymous request.
+fn curl(host: &Host, path: &str) -> Result<String> {
+    let mut command = host.command("curl");
+    command.args(["-sk", "--noproxy", "*", "-m", "10", "-w", " %{http_code}"]);
+    run(command.arg(format!("https://127.0.0.1:6443{path}")), "")?.ok()
+}
+
+fn ip(host: &Host, arguments: &str) -> Result<()> {
+    run(host.command("ip").args(arguments.split(' ')), "")?
+        .ok()
+        .map(drop)
+}
+
+#[test]
+fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
+    let network = Network::new()?;
+    let mut flags = vec!["--disable-agent".to_owned()];
+    let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
+    let kubectl = first.kubectl()?;
+    is_healthy(&first)?;
+    let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+    flags.push(format!("--join=https://{}:6443", first.host.address));
+    flags.push(format!("--token={}", secret.trim()));
+    let mut second = Machine::start(network.host(12)?, "server", "second", &flags)?;
+    eventually("both vote", PATIENCE, || {
+        contains(&status(&first)?.ok()?, " voter ")
+    })?;
+
+    second.kill()?;
+    eventually("it is not ready", PATIENCE, || {
+        contains(
+            &curl(&first.host, "/readyz")?,
+            "[-]etcd failed: reason withheld",
+        )
+    })?;
+    contains(&curl(&first.host, "/readyz")?, "check failed\n 500")?;
+    contains(&curl(&first.host, "/livez")?, "ok 200")?;
+    let components = kubectl.run("get --raw /api/v1/componentstatuses")?;
+    ensure!(components.matches("no quorum").count() == 3, "{components}");
+    let said = shows(&first, "master first: etcd: no quorum")?;
+    contains(&said, "master second: does not answer")?;
+    contains(&said, "Nodes as this master last saw them")?;
+    ensure!(said.matches("no quorum").count() == 1, "{said}");
+    ensure!(xebec(&first.kubeconfig(), &["status", "--check=api"]).is_err());
+
+    first.kill()?;
+    shows(&first, "systemctl status xebec-server")?;
+    first.spawn()?;
+    shows(&first, "etcd: no quorum: the API starts when")?;
+    second.spawn()?;
+    is_healthy(&first)?;
+    contains(&curl(&first.host, "/readyz")?, "ok 200")
+}
+
+#[test]
+fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Result<()> {
+    let network = Network::new()?;
+    let host = network.host(11)?;
+    let [a, b, c, _] = host.address.octets();
+    ip(&host, "address flush dev eth0")?;
+    let mut master = Machine::start(host, "server", "moving", &[])?;
+    master.kill()?;
+    master
+        .arguments
+        .retain(|flag| !flag.starts_with("--node-ip"));
+    let disks = tempfile::tempdir()?;
+    let volumes = disks.path().join("volumes");
+    symlink(&volumes, master.data_dir().join("agent/storage"))?;
+    master.spawn()?;
+    shows(&master, "address: waiting for an address")?;
+
+    ip(
+        &master.host,
+        &format!("address add {a}.{b}.{c}.21/24 dev eth0"),
+    )?;
+    shows(&master, "agent/storage is a link to")?;
+    contains(&curl(&master.host, "/readyz")?, "ok 200")?;
+    std::fs::create_dir(volumes)?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+
+    let new = format!("{a}.{b}.{c}.22");
+    ip(&master.host, "address flush dev eth0")?;
+    ip(&master.host, &format!("address add {new}/24 dev eth0"))?;
+    eventually("the kubeconfig follows", PATIENCE, || {
+        contains(&std::fs::read_to_string(master.kubeconfig())?, &new)
+    })?;
+    eventually("everything follows", PATIENCE, || {
+        contains(
+            &kubectl.run("get endpoints kubernetes")?,
+            &format!(" {new}:6443 "),
+        )?;
+        contains(&kubectl.run("get nodes -o wide")?, &new)?;
+        let members = xebec(&master.kubeconfig(), &["member", "list"])?;
+        contains(&members, &format!("{new}:2380"))
+    })?;
+    is_healthy(&master)?;
+    let process = master.process.as_mut().context("started")?;
+    ensure!(process.ended()?.is_none(), "it needed a service manager");
+    Ok(())
+}
+
+/// Sets the clock of the process that has this file as `CLOCK_OFFSET_FILE`. In place: the file is mapped.
+fn set_clock(file: &Path, days: i64) -> Result<()> {
+    let mut options = std::fs::File::options();
+    let file = options
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(file)?;
+    let nanoseconds = days * DAY_SECONDS * 1_000_000_000;
+    Ok(file.write_all_at(&nanoseconds.to_ne_bytes(), 0)?)
+}
+
+/// kubectl has the right time throughout.
+#[test]
+fn certificates_are_valid_after_every_step_of_the_clock() -> Result<()> {
+    let network = Network::new()?;
+    for (number, at_first_start) in [(11, -800), (12, 800)] {
+        let directory = tempfile::tempdir()?;
+        let (host, data) = (network.host(number)?, directory.path());
+        let offset = data.join("offset");
+        set_clock(&offset, at_first_start)?;
+        let library = binary()?.with_file_name("libclock_offset.so");
+        ensure!(library.is_file(), "cargo build -p clock-offset");
+        let mut command = host.command(binary()?);
+        command
+            .args(["server", "--disable-agent", "--data-dir"])
+            .arg(data);
+        command
+            .env("LD_PRELOAD", library)
+            .env("CLOCK_OFFSET_FILE", &offset);
+        let _master = Process::start(&mut command, &data.join("log"))?;
+        let kubeconfig = data.join("server/admin.kubeconfig");
+        eventually("it starts", PATIENCE, || {
+            Ok(std::fs::metadata(&kubeconfig)?)
+        })?;
+        let kubectl = tests::kubectls().pop().context("no kubectl")?;
+        let kubectl = tests::Kubectl::new(kubectl, &kubeconfig);
+        for days in [0, 2000, 0, -2000, 0] {
+            set_clock(&offset, days)?;
+            eventually("kubectl is served", PATIENCE, || {
+                kubectl.run("get namespaces")?;
+                xebec(&kubeconfig, &["status"])
+            })
+            .with_context(|| format!("{days} days off, after a start {at_first_start} days off"))?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn every_command_reaches_the_api_whatever_the_proxy_variables_say() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    // Nothing listens there.
+    let proxy = format!("http://127.0.0.1:{}", tests::free_port()?);
+    let environments: [&[(&str, &str)]; 4] = [
+        &[("HTTPS_PROXY", &proxy)],
+        &[
+            ("HTTPS_PROXY", &proxy),
+            ("NO_PROXY", "localhost,127.0.0.0/8"),
+        ],
+        &[
+            ("https_proxy", &proxy),
+            ("http_proxy", &proxy),
+            ("ALL_PROXY", &proxy),
+        ],
+        &[("HTTPS_PROXY", "not a URL")],
+    ];
+    let commands = [
+        "status",
+        "status --check=api",
+        "token create",
+        "token list",
+        "member list",
+        "secrets-encrypt status",
+        "certificate status",
+    ];
+    for environment in environments {
+        let output = |arguments: &str| {
+            let mut command = Command::new(binary()?);
+            command
+                .args(arguments.split(' '))
+                .env_remove("NO_PROXY")
+                .env_remove("no_proxy");
+            command.env("KUBECONFIG", cluster.kubeconfig());
+            run(command.envs(environment.iter().copied()), "")
+        };
+        for arguments in commands {
+            let said = output(arguments)?.ok();
+            said.with_context(|| format!("xebec {arguments} with {environment:?}"))?;
+        }
+        // These end otherwise here, but only after the master has responded.
+        let join = format!("check agent --server=https://127.0.0.1:{}", cluster.port());
+        contains(&output(&join)?.stdout, "ok       master")?;
+        contains(
+            &output("member remove nobody")?.stderr,
+            "there is no master",
+        )?;
+        contains(
+            &output("certificate rotate-ca --revert")?.stderr,
+            "no change is under way",
+        )?;
+    }
+    Ok(())
+}

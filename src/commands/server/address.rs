@@ -1,0 +1,34 @@
+//! The address that a master advertises: waited for at the start, and watched unless a flag fixes it.
+
+use std::net::IpAddr;
+
+use health::Health;
+
+use super::Identified;
+use crate::cli::ServerArgs;
+use crate::machine;
+
+/// The advertise address, as soon as the master can listen where it must.
+pub(super) async fn wait(args: &ServerArgs, health: &Health) -> IpAddr {
+    machine::wait_until_assigned(args.bind_address, "--bind-address", health).await;
+    let Some(address) = fixed(args) else {
+        return machine::wait_for_address(health).await;
+    };
+    // Only the store listens on it. Without that it may be a NAT gateway's.
+    if args.store_peer_port != 0 || args.store_client_port != 0 {
+        machine::wait_until_assigned(address, "--advertise-address", health).await;
+    }
+    address
+}
+
+/// Returns when the machine has another address in place of the advertised one.
+pub(super) async fn changed(args: &ServerArgs, identified: &Identified) {
+    if fixed(args).is_some() {
+        return std::future::pending().await;
+    }
+    machine::address_changed(identified.advertise_address, &identified.health).await;
+}
+
+fn fixed(args: &ServerArgs) -> Option<IpAddr> {
+    machine::fixed_address(args.advertise_address, args.bind_address)
+}

@@ -1,0 +1,118 @@
+//! What the server or agent on this machine reports, without the API.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::{Problems, TIMEOUT};
+use crate::cli::{ClusterArgs, DATA_DIR};
+use crate::health_socket::{self, Report};
+use crate::service::Service;
+
+pub struct Local {
+    report: Option<Report>,
+    /// The machine has a node and no master.
+    is_agent: bool,
+    has_problems: bool,
+}
+
+impl Local {
+    /// Also points `cluster` at this machine's data directory, if that is not the default one.
+    pub(super) async fn ask(cluster: &mut ClusterArgs, problems: &mut Problems) -> Self {
+        let installed = Service::configured().next();
+        let is_default = cluster.data_dir == Path::new(DATA_DIR);
+        if is_default {
+            let admin = cluster.kubeconfig.as_deref();
+            let admin = admin.filter(|file| file.ends_with("server/admin.kubeconfig"));
+            let named = admin.and_then(|file| Some(file.parent()?.parent()?.to_owned()));
+            let found = named.or_else(|| installed?.data_dir().ok());
+            cluster.data_dir = found.unwrap_or_else(|| DATA_DIR.into());
+        }
+        let has = |part: &str| cluster.data_dir.join(part).exists();
+        let report = health_socket::ask(&cluster.data_dir).await;
+        let is_agent = match &report {
+            Some(report) => report.master.is_none(),
+            None => {
+                !has("server") && (has("agent") || is_default && installed == Some(Service::AGENT))
+            }
+        };
+        match &report {
+            Some(Report { name, master, node }) => {
+                for (role, found) in [("master", master), ("node", node)] {
+                    let who = format!("{role} {name}");
+                    found.iter().flatten().for_each(|p| problems.add(&who, p));
+                }
+            }
+            // With a kubeconfig the question is about its cluster, of which this machine need not be part.
+            None if is_agent && cluster.kubeconfig.is_none() => add_healthz(problems).await,
+            None => {}
+        }
+        Self {
+            report,
+            is_agent,
+            has_problems: !problems.0.is_empty(),
+        }
+    }
+
+    /// Whether there is no kubeconfig, and a reason for that.
+    pub fn expects_no_api(&self, cluster: &ClusterArgs) -> bool {
+        let is_agent = self.is_agent && cluster.kubeconfig.is_none();
+        !cluster.path().exists() && (is_agent || self.has_problems)
+    }
+
+    pub fn summary(&self) -> &'static str {
+        match (self.is_agent, self.has_problems) {
+            (true, false) => "Node: healthy. `xebec status` on a master shows the cluster.",
+            (true, true) => "Node: not healthy",
+            (false, _) => "API: not started",
+        }
+    }
+
+    /// The advice for an API that does not respond.
+    pub fn api_fix(&self) -> &'static str {
+        let master = self.report.as_ref().and_then(|r| r.master.as_ref());
+        match master.map(Vec::is_empty) {
+            Some(false) => "see the master's problems",
+            Some(true) => {
+                "the master runs and may be starting; check the server in the kubeconfig, and the clock"
+            }
+            None => {
+                "on the master, see `systemctl status xebec-server` and `journalctl -u xebec-server`"
+            }
+        }
+    }
+
+    pub fn has_problems_of_node(&self, name: &str) -> bool {
+        let own = self.report.as_ref().filter(|report| report.name == name);
+        own.and_then(|report| report.node.as_ref())
+            .is_some_and(|problems| !problems.is_empty())
+    }
+}
+
+/// The agent's `/healthz`: it also responds to users who are not root, and in older versions.
+async fn add_healthz(problems: &mut Problems) {
+    let response = tokio::time::timeout(TIMEOUT, healthz()).await;
+    match response.context("timed out").flatten() {
+        Ok(response) => {
+            let failed = response.lines().filter_map(|line| line.strip_prefix("[-]"));
+            failed.for_each(|problem| problems.add("this node", problem));
+        }
+        Err(error) => {
+            let fix = "see `systemctl status xebec-agent` and `journalctl -u xebec-agent`";
+            let problem = format!("its agent does not answer: {error:#}. Fix: {fix}");
+            problems.add("this node", problem);
+        }
+    }
+}
+
+async fn healthz() -> Result<String> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, node::DEFAULT_HEALTHZ_PORT)).await?;
+    stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    anyhow::ensure!(response.starts_with("HTTP/"), "no HTTP response");
+    Ok(response)
+}

@@ -1,0 +1,167 @@
+//! What each master reports of itself. None of it needs a quorum.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use api_machinery::human_duration;
+use comfy_table::{Table, presets::NOTHING};
+use futures::future::join_all;
+use jiff::Timestamp;
+use kube::Client;
+
+use super::{Problems, in_time};
+use crate::cli::ClusterArgs;
+use crate::commands::member::{self, Member, Own};
+
+/// A master that does not respond within this counts as down.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct Readyz {
+    pub is_ready: bool,
+    /// `check: cause. Fix: …`, also of the checks that leave the master ready.
+    pub problems: Vec<String>,
+}
+
+pub async fn readyz(client: &Client) -> Result<Readyz> {
+    let request = http::Request::get("/readyz?verbose").body(Vec::new().into())?;
+    let response = client.send(request).await;
+    let response = response.context("the API does not answer")?;
+    let status = response.status();
+    let body = response.into_body().collect_bytes().await?;
+    let body = String::from_utf8_lossy(&body);
+    let problems = failed_checks(&body);
+    ensure!(
+        status.is_success() || !problems.is_empty(),
+        "the API is not ready: {status}: {}",
+        body.trim()
+    );
+    Ok(Readyz {
+        is_ready: status.is_success(),
+        problems,
+    })
+}
+
+fn failed_checks(body: &str) -> Vec<String> {
+    let failed = |line: &str| {
+        let line = line.strip_prefix("[-]").or(line.strip_prefix("[!]"))?;
+        let (check, rest) = line.split_once(' ')?;
+        Some(format!("{check}: {}", rest.split_once(": ")?.1))
+    };
+    body.lines().filter_map(failed).collect()
+}
+
+/// A member, and what its master reports.
+pub struct Master {
+    member: Member,
+    report: Result<(Own, Readyz)>,
+}
+
+pub async fn ask(cluster: &ClusterArgs, client: &Client) -> Result<Vec<Master>> {
+    let members = in_time(member::list(client)).await?;
+    let (own, port) = (&members.own.id, cluster.port().await?);
+    let asked = members.members.into_iter().map(|member| async move {
+        let report = async {
+            let client = match member.id == *own {
+                true => client.clone(),
+                false => cluster.client_of(&api_url(&member, port)?).await?,
+            };
+            let (members, readyz) = tokio::try_join!(member::list(&client), readyz(&client))?;
+            ensure!(
+                members.own.id == member.id,
+                "another master has its address"
+            );
+            Ok((members.own, readyz))
+        };
+        let report = tokio::time::timeout(TIMEOUT, report).await;
+        let report = report.unwrap_or_else(|_| Err(anyhow!("timed out")));
+        Master { member, report }
+    });
+    Ok(join_all(asked).await)
+}
+
+/// A master that cannot write loses the lease with its URL, and is the one with something to report.
+fn api_url(member: &Member, port: u16) -> Result<String> {
+    let guessed = || {
+        let (host, _) = member.peer_urls.first()?.rsplit_once(':')?;
+        Some(format!("{host}:{port}"))
+    };
+    let url = member.api_url.clone().or_else(guessed);
+    url.context("its address is not known")
+}
+
+/// The masters, and how far the store of each is.
+pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_header([
+        "MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT",
+    ]);
+    for master in masters {
+        master.add_problems(problems);
+        let Master { member, report } = master;
+        let [revision, term, size, snapshot] = match report {
+            Ok((own, _)) => [
+                own.revision.to_string(),
+                own.raft_term.to_string(),
+                format!("{} MB", own.db_size_bytes.div_ceil(1_000_000)),
+                match own.snapshots.as_ref().map(|report| report.last_good) {
+                    Some(Some(taken)) => format!("{} ago", human_duration(taken, Timestamp::now())),
+                    Some(None) => "none yet".to_owned(),
+                    None => "off".to_owned(),
+                },
+            ],
+            Err(_) => ["<none>", "", "", ""].map(str::to_owned),
+        };
+        let version = member.version.as_deref().unwrap_or_default();
+        table.add_row([
+            &member.name,
+            member.role(),
+            member.api(),
+            &revision,
+            &term,
+            &size,
+            version,
+            &snapshot,
+        ]);
+    }
+    table
+}
+
+impl Master {
+    fn add_problems(&self, problems: &mut Problems) {
+        let Member { id, name, .. } = &self.member;
+        let who = format!("master {}", if name.is_empty() { id } else { name });
+        let (own, readyz) = match &self.report {
+            Ok(report) => report,
+            Err(error) => {
+                let cause = error.root_cause();
+                let fix = format!(
+                    "run `xebec status` on it; if it is gone for good, `xebec member remove {id}`"
+                );
+                return problems.add(&who, format_args!("does not answer: {cause}. Fix: {fix}"));
+            }
+        };
+        readyz.problems.iter().for_each(|p| problems.add(&who, p));
+        if let Some(error) = own.snapshots.as_ref().and_then(|s| s.error.as_ref()) {
+            let fix = "remove the cause; it is tried again within five minutes";
+            let problem =
+                format!("snapshots: the last snapshot of {name} failed: {error}. Fix: {fix}");
+            problems.add(&who, problem);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn failures_and_warnings_read_as_the_local_report_has_them() {
+        let body = "[+]ping ok\n[-]etcd failed: no quorum: 1 of 3. Fix: start them\n\
+                    [!]node-agent warning: it ended. Fix: wait\nreadyz check failed\n";
+        assert_eq!(
+            super::failed_checks(body),
+            [
+                "etcd: no quorum: 1 of 3. Fix: start them",
+                "node-agent: it ended. Fix: wait"
+            ]
+        );
+    }
+}

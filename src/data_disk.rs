@@ -1,0 +1,183 @@
+//! A data disk that is mounted late, or not at all.
+//!
+//! An empty mount point looks like a first start. So an installed service records beside its configuration that it has
+//! data, and from then on waits for them: it never founds a cluster or joins one a second time.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use health::Health;
+
+use crate::service::Service;
+
+const POLL: Duration = Duration::from_secs(1);
+/// Where local volumes lie, below the data directory; often a link to a second disk.
+pub const VOLUMES: &str = "agent/storage";
+/// A restore or a join that was interrupted leaves one of these and no store; the next start completes it.
+const UNDER_WAY: [&str; 2] = ["server/staging/plan.json", "server/joined.json"];
+
+/// Why a data directory cannot be used yet.
+#[derive(Debug, thiserror::Error)]
+pub enum Missing {
+    #[error("{} is a link to {}, which does not exist", link.display(), target.display())]
+    LinkTarget { link: PathBuf, target: PathBuf },
+    #[error("this machine has run with data in {}, but {} is missing", data_dir.display(), file.display())]
+    Data {
+        data_dir: PathBuf,
+        file: PathBuf,
+        record: PathBuf,
+    },
+}
+
+impl Missing {
+    pub fn fix(&self) -> String {
+        match self {
+            Self::LinkTarget { .. } => "mount its disk, or correct the link".to_owned(),
+            Self::Data { record, .. } => format!(
+                "mount its disk; if the data are lost, restore a snapshot, or remove {} to start without them",
+                record.display()
+            ),
+        }
+    }
+}
+
+/// The data directory of a server or agent.
+pub struct DataDisk {
+    data_dir: PathBuf,
+    /// What is there from the first successful start on.
+    file: PathBuf,
+    /// A link on the way to this must not dangle, either.
+    volumes: Option<PathBuf>,
+    /// None unless it is the installed service.
+    record: Option<PathBuf>,
+}
+
+impl DataDisk {
+    /// `config` is the process's `--config`.
+    pub fn new(service: Service, config: Option<&Path>, data_dir: &Path) -> Self {
+        let is_server = service == Service::SERVER;
+        let is_installed = config.is_some_and(|config| config == service.config_file());
+        Self {
+            data_dir: data_dir.to_owned(),
+            file: data_dir.join(match is_server {
+                true => "server/store/store.json",
+                false => "agent/pki/ca.crt",
+            }),
+            // A master's API does not wait for its node's volumes.
+            volumes: (!is_server).then(|| data_dir.join(VOLUMES)),
+            record: is_installed.then(|| service.data_dir_record()),
+        }
+    }
+
+    pub fn check(&self) -> Result<(), Missing> {
+        check_links(&self.file)?;
+        self.volumes.as_deref().map_or(Ok(()), check_links)?;
+        match &self.record {
+            Some(record) if self.is_recorded(record) && !self.has_data() => Err(Missing::Data {
+                data_dir: self.data_dir.clone(),
+                file: self.file.clone(),
+                record: record.clone(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until [`Self::check`] passes; the check `data-dir` fails meanwhile.
+    pub async fn wait(&self, health: &Health) {
+        let check = health.check("data-dir", "");
+        while let Err(missing) = self.check() {
+            check.fail_with_fix(&missing, missing.fix());
+            tokio::time::sleep(POLL).await;
+        }
+        check.pass();
+    }
+
+    /// To be called once the machine is part of a cluster. A read-only `/etc` does not keep the service from running.
+    pub fn record(&self) {
+        if let Some(record) = self.record.as_deref().filter(|r| !self.is_recorded(r))
+            && let Err(error) = atomic_file::write(record, self.line(), 0o644)
+        {
+            let error = health::describe(&error);
+            tracing::warn!(
+                error,
+                "an empty data directory would be taken for a first start"
+            );
+        }
+    }
+
+    fn has_data(&self) -> bool {
+        let mut under_way = UNDER_WAY.iter().map(|file| self.data_dir.join(file));
+        self.file.exists() || under_way.any(|file| file.exists())
+    }
+
+    /// Another `--data-dir` than the recorded one is a decision, not a missing disk.
+    fn is_recorded(&self, record: &Path) -> bool {
+        std::fs::read(record).is_ok_and(|recorded| recorded == self.line())
+    }
+
+    fn line(&self) -> Vec<u8> {
+        let path: PathBuf = self.data_dir.components().collect();
+        [path.as_os_str().as_bytes(), b"\n"].concat()
+    }
+}
+
+/// Fails if the path, or a directory above it, is a link to nothing.
+pub fn check_links(path: &Path) -> Result<(), Missing> {
+    let mut missing = path.ancestors().take_while(|path| !path.exists());
+    let dangling = missing.find_map(|link| Some((link.to_owned(), link.read_link().ok()?)));
+    dangling.map_or(Ok(()), |(link, target)| {
+        Err(Missing::LinkTarget { link, target })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_directory_is_a_first_start_only_once() {
+        for service in Service::ALL {
+            let root = tempfile::tempdir().unwrap();
+            let disk = |data_dir: &str| DataDisk {
+                record: Some(root.path().join("record")),
+                ..DataDisk::new(service, None, &root.path().join(data_dir))
+            };
+            let ours = disk("data");
+            ours.check().unwrap();
+            atomic_file::write_private(&ours.file, "").unwrap();
+            ours.record();
+            ours.check().unwrap();
+            std::fs::remove_file(&ours.file).unwrap();
+            assert!(matches!(ours.check(), Err(Missing::Data { .. })));
+            assert!(disk("data/").check().is_err());
+            disk("elsewhere").check().unwrap();
+        }
+    }
+
+    #[test]
+    fn a_dangling_link_at_any_level_is_named() {
+        for (service, link) in [
+            (Service::SERVER, "data"),
+            (Service::SERVER, "data/server"),
+            (Service::SERVER, "data/server/store"),
+            (Service::AGENT, "data/agent"),
+            (Service::AGENT, "data/agent/storage"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let (link, target) = (root.path().join(link), root.path().join("disk"));
+            std::fs::create_dir_all(link.parent().unwrap()).unwrap();
+            symlink(&target, &link).unwrap();
+            let disk = DataDisk::new(service, None, &root.path().join("data"));
+            let said = disk.check().unwrap_err().to_string();
+            assert!(
+                said.starts_with(&format!("{} is a link", link.display())),
+                "{said}"
+            );
+            std::fs::create_dir(target).unwrap();
+            disk.check().unwrap();
+        }
+    }
+}

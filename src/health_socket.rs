@@ -1,0 +1,115 @@
+//! The problems of the server or agent on this machine, for `xebec status` and `systemctl status`.
+//!
+//! An abstract Unix socket that is named after the data directory. It needs no address, certificate, quorum or disk, so it
+//! responds from the first moment, whatever the process is waiting for.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{self, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use health::{Health, Problem};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::process::notify_status;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What the process reports. A part that it does not run is `None`.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub name: String,
+    pub master: Option<Vec<Problem>>,
+    pub node: Option<Vec<Problem>>,
+}
+
+/// Serves until the result is dropped.
+pub fn serve(
+    data_dir: &Path,
+    name: &str,
+    master: Option<Health>,
+    node: Option<Health>,
+) -> AbortOnDropHandle<()> {
+    let (data_dir, name) = (data_dir.to_owned(), name.to_owned());
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let report = || Report {
+            name: name.clone(),
+            master: master.as_ref().map(Health::problems),
+            node: node.as_ref().map(Health::problems),
+        };
+        let socket = async {
+            loop {
+                let Err(error) = accept(&data_dir, &report).await;
+                tracing::debug!(%error, "the health socket is opened again");
+                sleep(RETRY).await;
+            }
+        };
+        let parts = [&master, &node].map(|part| part.clone().unwrap_or_default());
+        tokio::join!(socket, tell_systemd(&parts));
+    }))
+}
+
+/// The report of the process that uses this data directory, if one runs and responds.
+pub async fn ask(data_dir: &Path) -> Option<Report> {
+    let read = async {
+        let path = PathBuf::from(format!("\0{}", socket_name(data_dir)));
+        let mut stream = UnixStream::connect(path).await.ok().filter(is_trusted)?;
+        let mut json = Vec::new();
+        stream.read_to_end(&mut json).await.ok()?;
+        serde_json::from_slice(&json).ok()
+    };
+    timeout(TIMEOUT, read).await.ok()?
+}
+
+async fn accept(
+    data_dir: &Path,
+    report: &(impl Fn() -> Report + Sync),
+) -> io::Result<std::convert::Infallible> {
+    let address = SocketAddr::from_abstract_name(socket_name(data_dir))?;
+    let listener = net::UnixListener::bind_addr(&address)?;
+    listener.set_nonblocking(true)?;
+    let listener = UnixListener::from_std(listener)?;
+    loop {
+        let (mut stream, _) = listener.accept().await?;
+        if is_trusted(&stream) {
+            let json = serde_json::to_vec(&report())?;
+            // A client that has gone is no fault of ours.
+            let _ = timeout(TIMEOUT, stream.write_all(&json)).await;
+        }
+    }
+}
+
+async fn tell_systemd([master, node]: &[Health; 2]) {
+    loop {
+        let known = [master.problems(), node.problems()];
+        let lines: Vec<_> = known.iter().flatten().map(Problem::to_string).collect();
+        notify_status(&lines.join("; ").replace('\n', " "));
+        tokio::select! {
+            () = master.changed_from(&known[0]) => {}
+            () = node.changed_from(&known[1]) => {}
+        }
+    }
+}
+
+/// An abstract socket has no permissions, so both sides check who the other is.
+fn is_trusted(stream: &UnixStream) -> bool {
+    let own = rustix::process::geteuid().as_raw();
+    let peer = stream.peer_cred();
+    peer.is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
+}
+
+/// A hash, since a name has at most 107 bytes. Links are not resolved: they may lead to a disk that is missing.
+fn socket_name(data_dir: &Path) -> String {
+    let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    let path: PathBuf = path.components().collect();
+    let hash = digest(&SHA256, path.as_os_str().as_bytes());
+    format!("xebec/health/{}", hex::encode(hash))
+}
