@@ -1,7 +1,10 @@
-//! A container's environment: services, ConfigMaps, Secrets, the downward API, `$(VAR)` references. Pure: what it refers to is handed
-//! in.
+//! A container's environment: services, ConfigMaps, Secrets, the downward API, files in volumes, `$(VAR)` references. Pure except for those
+//! files: what else it refers to is handed in.
+
+mod file;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
@@ -39,6 +42,7 @@ pub(crate) fn environment(
     container: &Container,
     sources: &Sources,
     node: &NodeFields,
+    volumes: &BTreeMap<String, PathBuf>,
 ) -> Result<Variables, String> {
     let services = service_variables(pod, sources);
     let mut own = Variables::new();
@@ -50,7 +54,10 @@ pub(crate) fn environment(
     }
     for variable in container.env.iter().flatten() {
         let value = match (&variable.value, &variable.value_from) {
-            (_, Some(source)) => from_source(pod, container, variable, source, sources, node)?,
+            (_, Some(source)) => match &source.file_key_ref {
+                Some(selector) => file::value(selector, volumes).map_err(|e| e.to_string())?,
+                None => from_source(pod, container, variable, source, sources, node)?,
+            },
             (value, None) => {
                 let text = value.as_deref().unwrap_or_default();
                 Some(expand(text, |name| {
@@ -235,6 +242,7 @@ mod tests {
             &spec::containers(&pod)[0],
             sources,
             &NodeFields::default(),
+            &BTreeMap::new(),
         )?;
         Ok(variables
             .iter()

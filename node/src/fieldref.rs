@@ -1,6 +1,9 @@
 //! The downward API: fields of a pod and resources of its containers as text. Pure.
 
+use std::sync::LazyLock;
+
 use k8s_openapi::api::core::v1::{ObjectFieldSelector, Pod, ResourceFieldSelector};
+use regex::{Captures, Regex};
 
 use crate::pod::spec;
 use crate::quantity::parse;
@@ -66,9 +69,26 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 fn format_map(map: Option<&std::collections::BTreeMap<String, String>>) -> String {
     map.into_iter()
         .flatten()
-        .map(|(k, v)| format!("{k}={v:?}"))
+        .map(|(k, v)| format!("{k}={}", quote(v)))
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+/// Text in double quotes as Go's `%q` writes it, which is what applications parse: letters of every script stay as they are.
+pub(crate) fn quote(text: &str) -> String {
+    static ESCAPED: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r#"[^\pL\pM\pN\pP\pS ]|["\\]"#).expect("the pattern is valid"));
+    let escape = |c: char| match u32::from(c) {
+        0x22 | 0x5c => format!("\\{c}"),
+        code @ 7..=13 => format!("\\{}", char::from(b"abtnvfr"[code as usize - 7])),
+        code @ ..0x80 => format!("\\x{code:02x}"),
+        code @ ..0x1_0000 => format!("\\u{code:04x}"),
+        code => format!("\\U{code:08x}"),
+    };
+    let escaped = ESCAPED.replace_all(text, |found: &Captures<'_>| {
+        found[0].chars().map(escape).collect::<String>()
+    });
+    format!("\"{escaped}\"")
 }
 
 /// The resource as text, in units of the divisor, or why there is none.
@@ -161,5 +181,18 @@ mod tests {
         assert_eq!(amount("limits.cpu", "1m"), Ok("1500".into()));
         assert_eq!(amount("requests.memory", "1Mi"), Ok("64".into()));
         assert_eq!(amount("limits.memory", "0"), Ok((1u64 << 30).to_string()));
+    }
+
+    #[test]
+    fn text_is_quoted_as_go_does() {
+        for (text, quoted) in [
+            ("สวัสดี नमस्ते ❤️ it's", r#""สวัสดี नमस्ते ❤️ it's""#),
+            ("a\"b\\c", r#""a\"b\\c""#),
+            ("\u{7}\u{8}\t\n\u{b}\u{c}\r", r#""\a\b\t\n\v\f\r""#),
+            ("\0\u{1b}\u{7f}", r#""\x00\x1b\x7f""#),
+            ("\u{a0}\u{200d}\u{e0001}", r#""\u00a0\u200d\U000e0001""#),
+        ] {
+            assert_eq!(quote(text), quoted);
+        }
     }
 }

@@ -58,6 +58,13 @@ struct DriverCall {
     migrated: &'static str,
 }
 
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct Termination {
+    container_type: &'static str,
+    exit_code: i32,
+    reason: String,
+}
+
 fn short() -> Histogram {
     Histogram::new(SHORT)
 }
@@ -74,6 +81,7 @@ struct Metrics {
     runtime_time: Family<Operation, Histogram>,
     pod_workers: Family<Operation, Histogram>,
     pod_start: Histogram,
+    terminations: Family<Termination, Counter>,
     relist: Histogram,
     relist_interval: Histogram,
     last_relist: Mutex<Option<Instant>>,
@@ -98,6 +106,7 @@ impl Metrics {
             runtime_time: times(),
             pod_workers: times(),
             pod_start: Histogram::new(LONG),
+            terminations: Family::default(),
             relist: short(),
             relist_interval: short(),
             last_relist: Mutex::default(),
@@ -111,6 +120,12 @@ impl Metrics {
             api_time: times(),
         };
         metrics.register();
+        let (name, help) = (
+            "kubelet_terminated_containers",
+            "Containers that have ended",
+        );
+        let terminations = metrics.terminations.clone();
+        metrics.registry.register(name, help, terminations);
         metrics
     }
 
@@ -213,6 +228,16 @@ fn runtime_called(operation_type: &'static str, failed: bool, took: Duration) {
     if failed {
         METRICS.runtime_errors.get_or_create(&labels).inc();
     }
+}
+
+/// A pod's status shows for the first time that a container has ended.
+pub(crate) fn container_terminated(container_type: &'static str, exit_code: i32, reason: &str) {
+    let labels = Termination {
+        container_type,
+        exit_code,
+        reason: reason.to_owned(),
+    };
+    METRICS.terminations.get_or_create(&labels).inc();
 }
 
 /// The API server has answered, or not.

@@ -299,12 +299,16 @@ async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), VolumeError
     Ok((name.clone(), ready))
 }
 
-/// Whether a container mounts the volume or has it as a device.
+/// Whether a container mounts the volume, has it as a device, or takes a variable from it.
 fn is_used(pod: &Pod, volume: &str) -> bool {
     spec::every_container(pod).any(|container| {
         let mut mounts = container.volume_mounts.iter().flatten();
         let mut devices = container.volume_devices.iter().flatten();
-        mounts.any(|m| m.name == volume) || devices.any(|d| d.name == volume)
+        let sources = container.env.iter().flatten().flat_map(|v| &v.value_from);
+        let mut files = sources.flat_map(|source| &source.file_key_ref);
+        files.any(|f| f.volume_name == volume)
+            || mounts.any(|m| m.name == volume)
+            || devices.any(|d| d.name == volume)
     })
 }
 

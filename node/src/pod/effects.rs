@@ -248,8 +248,8 @@ impl Worker {
     ) -> Result<cri::ContainerConfig, String> {
         let target_id = self.target_id(pod, &container.name)?;
         let fields = self.shared.fields(pod, self.observed.ready_sandbox());
-        let environment = environment(pod, container, sources, &fields)?;
         let mounted = self.mounted.clone().unwrap_or_default();
+        let environment = environment(pod, container, sources, &fields, &mounted.paths)?;
         let devices = mounts::devices(container, &mounted)?;
         let groups = mounted.groups.iter().copied().collect();
         let pod_dir = self.shared.volumes.pod_dir(spec::uid(pod));

@@ -9,9 +9,10 @@ use k8s_openapi::jiff;
 
 use super::effects::{CREATE_RETRY, StartError};
 use super::sandbox::Isolation;
-use super::spec;
 use super::worker::Worker;
+use super::{image_reference, spec};
 use crate::env::Sources;
+use crate::fieldref::quote;
 use crate::metrics;
 use crate::pull::{Pull, Wanted};
 use crate::volumes::{ImageSource, ImageVolume};
@@ -31,6 +32,7 @@ impl Worker {
         sources: &Sources,
         sandbox: cri::PodSandboxConfig,
     ) -> Result<cri::Image, StartError> {
+        self.check_image_name(pod, wanted)?;
         let pull = Pull {
             cri: &self.shared.cri,
             recorder: &self.shared.recorder,
@@ -52,6 +54,23 @@ impl Worker {
                 waiting: error.waiting,
                 event,
                 retry_at,
+            }
+        })
+    }
+
+    /// No registry is asked for what cannot be an image's name.
+    fn check_image_name(&self, pod: &Pod, wanted: Wanted<'_>) -> Result<(), StartError> {
+        const REASON: &str = "InvalidImageName";
+        image_reference::check(wanted.image).map_err(|why| {
+            let image = quote(wanted.image);
+            let message = format!(
+                "Failed to apply default image tag {image}: couldn't parse image name {image}: {why}"
+            );
+            let recorder = &self.shared.recorder;
+            recorder.warning(pod, wanted.container, "InspectFailed", &message);
+            StartError {
+                event: format!("Error: {REASON}"),
+                ..StartError::new(REASON, message)
             }
         })
     }

@@ -77,7 +77,10 @@ fn ordinary(
     actions: &mut Vec<Action>,
 ) -> Progress {
     match last {
-        Some(c) if c.state == State::Running => return Progress::Pending,
+        Some(c) if c.state == State::Running => {
+            resize::decide(container, c, observed, actions);
+            return Progress::Pending;
+        }
         Some(c) if c.succeeded() => return Progress::Initialized,
         Some(c) if c.failed() && !spec::restarts_after(pod, container, c.exit_code) => {
             return Progress::Failed;

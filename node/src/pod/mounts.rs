@@ -7,7 +7,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 
 use super::images::Images;
-use super::spec;
+use super::{nested_mounts, spec};
 use crate::container_config::termination_message_path;
 use crate::expand::expand;
 use crate::resolv;
@@ -123,6 +123,7 @@ impl Mounts<'_> {
         for (index, mount) in self.container.volume_mounts.iter().flatten().enumerate() {
             mounts.push(self.volume(index, mount)?);
         }
+        self.make_nested_mount_points(&mounts)?;
         let own_hosts = mounts.iter().any(|m| m.container_path == "/etc/hosts");
         if !own_hosts {
             mounts.push(self.hosts()?);
@@ -133,6 +134,20 @@ impl Mounts<'_> {
             mount.gid_mappings.clone_from(&self.users.gids);
         }
         Ok(mounts)
+    }
+
+    /// `mounts` are those of the container's volumes, in their order.
+    fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), String> {
+        let volumes = spec::volumes(self.pod);
+        for (asked, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
+            let name = &asked.name;
+            if volumes.iter().any(|v| v.name == *name && is_content(v)) {
+                nested_mounts::make_mount_points(outer, mounts).map_err(|error| {
+                    format!("unable to create nested volume mountpoints in \"{name}\": {error}")
+                })?;
+            }
+        }
+        Ok(())
     }
 
     fn volume(&self, index: usize, mount: &VolumeMount) -> Result<cri::Mount, String> {

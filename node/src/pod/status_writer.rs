@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::conditions::OWNED;
 use super::spec;
-use crate::api;
+use crate::{api, metrics};
 
 /// First wait after the API did not take a status.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
@@ -20,6 +20,8 @@ const LAST_RETRY: Duration = Duration::from_secs(10);
 /// Writes a pod's status without keeping its worker waiting.
 pub(crate) struct StatusWriter {
     latest: watch::Sender<Option<PodStatus>>,
+    /// What the API had when the writer started.
+    first: PodStatus,
     task: JoinHandle<()>,
 }
 
@@ -28,22 +30,29 @@ impl StatusWriter {
     pub(crate) fn start(client: kube::Client, pod: &Pod) -> StatusWriter {
         let (latest, statuses) = watch::channel(None);
         let api = Api::namespaced(client, spec::namespace(pod));
-        let written = pod.status.clone().unwrap_or_default();
+        let first = pod.status.clone().unwrap_or_default();
         let task = Task {
             api,
             name: spec::name(pod).into(),
             uid: spec::uid(pod).into(),
-            written,
+            written: first.clone(),
         };
         StatusWriter {
             latest,
+            first,
             task: tokio::spawn(task.run(statuses)),
         }
     }
 
     /// Writes the status soon.
     pub(crate) fn write(&self, status: PodStatus) {
-        self.latest.send_replace(Some(status));
+        self.latest.send_modify(|latest| {
+            for (kind, end) in terminations(latest.as_ref().unwrap_or(&self.first), &status) {
+                let reason = end.reason.as_deref().unwrap_or_default();
+                metrics::container_terminated(kind, end.exit_code, reason);
+            }
+            *latest = Some(status);
+        });
     }
 
     /// Returns when the last status is written, or the pod is gone.
@@ -51,6 +60,30 @@ impl StatusWriter {
         drop(self.latest);
         let _ = self.task.await;
     }
+}
+
+/// The containers that are terminated in `now` and were not `before`, with their types as the kubelet's metrics name them.
+fn terminations<'a>(
+    before: &PodStatus,
+    now: &'a PodStatus,
+) -> Vec<(&'static str, &'a ContainerStateTerminated)> {
+    fn all(status: &PodStatus) -> impl Iterator<Item = (&'static str, &ContainerStatus)> {
+        let lists = [
+            ("init_container", &status.init_container_statuses),
+            ("container", &status.container_statuses),
+            ("ephemeral_container", &status.ephemeral_container_statuses),
+        ];
+        let lists = lists.into_iter();
+        lists.flat_map(|(kind, list)| list.iter().flatten().map(move |one| (kind, one)))
+    }
+    fn end(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+        status.state.as_ref()?.terminated.as_ref()
+    }
+    let had_ended = |name: &str| all(before).any(|(_, old)| old.name == name && end(old).is_some());
+    let fresh = all(now).filter(|(_, one)| !had_ended(&one.name));
+    fresh
+        .filter_map(|(kind, one)| Some((kind, end(one)?)))
+        .collect()
 }
 
 struct Task {
@@ -172,9 +205,9 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
         let old = list(before).iter().find(|c| kind(c) == kind(condition));
         // The scheduler owns the details of its condition.
         let same = match old {
-            Some(old) if kind(condition) == "PodScheduled" => {
-                old.get("status") == condition.get("status")
-            }
+            Some(old) if kind(condition) == "PodScheduled" => ["status", "observedGeneration"]
+                .iter()
+                .all(|f| old.get(f) == condition.get(f)),
             Some(old) => ["status", "reason", "message", "observedGeneration"]
                 .iter()
                 .all(|f| old.get(f) == condition.get(f)),

@@ -1,9 +1,10 @@
 //! One check of a container: a command in it, an HTTP GET, a TCP connection or a gRPC health call.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::net::TcpStream;
+use tonic::Code;
 
 use crate::cri::Cri;
 use crate::http_get::{self, Target};
@@ -72,6 +73,7 @@ pub(super) async fn check(
 }
 
 async fn exec(cri: &Cri, id: &str, command: Vec<String>, limit: Duration) -> Outcome {
+    let begun = Instant::now();
     match cri.exec_sync(id, command, limit).await {
         Ok(answer) if answer.exit_code == 0 => Outcome::Success,
         Ok(answer) => {
@@ -83,11 +85,17 @@ async fn exec(cri: &Cri, id: &str, command: Vec<String>, limit: Duration) -> Out
             output.truncate(end.unwrap_or(0));
             Outcome::Failure(output)
         }
-        Err(status) if status.code() == tonic::Code::DeadlineExceeded => {
+        Err(status) if timed_out(&status, begun.elapsed() >= limit) => {
             Outcome::Failure(format!("command timed out after {limit:?}"))
         }
         Err(status) => Outcome::Unknown(crate::pull::describe(&status)),
     }
+}
+
+/// The runtime reports a timeout only once all processes have closed the command's output. If one keeps it open, the call's own timeout
+/// comes first, and cancels it.
+fn timed_out(status: &tonic::Status, is_late: bool) -> bool {
+    status.code() == Code::DeadlineExceeded || status.code() == Code::Cancelled && is_late
 }
 
 async fn http(target: &Target, limit: Duration) -> Outcome {

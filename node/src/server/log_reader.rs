@@ -231,7 +231,7 @@ impl Format {
                 continue;
             };
             if self.options.timestamps && !self.continued {
-                out.extend_from_slice(entry.time.as_bytes());
+                out.extend_from_slice(with_nine_digits(entry.time).as_bytes());
                 out.push(b' ');
             }
             out.extend_from_slice(entry.text);
@@ -264,6 +264,16 @@ impl Format {
                     .is_ok_and(|time| time >= since)
             })
     }
+}
+
+/// The runtime cuts a time's final zeros. With them, lines sort as text and can be cut at a column.
+fn with_nine_digits(time: &str) -> String {
+    const WHOLE_SECONDS: usize = "2006-01-02T15:04:05".len();
+    let (seconds, rest) = time.split_at_checked(WHOLE_SECONDS).unwrap_or((time, ""));
+    let rest = rest.trim_start_matches('.');
+    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+    let (fraction, zone) = rest.split_at(digits);
+    format!("{seconds}.{fraction:0<9}{zone}")
 }
 
 #[cfg(test)]
@@ -321,6 +331,24 @@ mod tests {
                 expect,
                 "{lines}"
             );
+        }
+    }
+
+    #[test]
+    fn times_have_one_width() {
+        for (written, shown) in [
+            ("2024-01-01T00:00:02Z", "2024-01-01T00:00:02.000000000Z"),
+            ("2024-01-01T00:00:02.05Z", "2024-01-01T00:00:02.050000000Z"),
+            (
+                "2024-01-01T00:00:02.123456789-07:00",
+                "2024-01-01T00:00:02.123456789-07:00",
+            ),
+            (
+                "2024-01-01T00:00:02+01:00",
+                "2024-01-01T00:00:02.000000000+01:00",
+            ),
+        ] {
+            assert_eq!(with_nine_digits(written), shown);
         }
     }
 }

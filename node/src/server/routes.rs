@@ -22,6 +22,7 @@ pub(super) fn readable() -> Vec<Route<Context>> {
     vec![
         ("/healthz", get(|| async { "ok" })),
         ("/pods", get(pods::wanted)),
+        ("/pods/", get(pods::wanted)),
         ("/stats/summary", get(stats::summary)),
         ("/metrics", get(metrics::metrics)),
         ("/metrics/resource", get(metrics::resource)),
@@ -34,6 +35,7 @@ pub(super) fn readable() -> Vec<Route<Context>> {
 fn guarded_only() -> Vec<Route<Context>> {
     vec![
         ("/configz", get(configz::handle)),
+        ("/runningpods", get(pods::running)),
         ("/runningpods/", get(pods::running)),
         (
             "/containerLogs/{namespace}/{pod}/{container}",
@@ -72,7 +74,7 @@ const DISABLED: [&str; 8] = [
     "/attach/",
     "/portForward/",
     "/containerLogs/",
-    "/runningpods/",
+    "/runningpods",
     "/debug/pprof/",
     "/logs/",
 ];

@@ -29,8 +29,7 @@ pub(crate) type Files = BTreeMap<String, File>;
 /// Makes the volume hold exactly `files`. Does nothing if it does already.
 pub(crate) fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     let data = target.join(DATA);
-    let old = std::fs::read_link(&data).ok();
-    if old.is_some() && same(&data, files, group) && links_exist(target, files) {
+    if data.is_dir() && same(&data, files, group) && links_exist(target, files) {
         return Ok(());
     }
     let fresh = new_directory(target)?;
@@ -40,10 +39,7 @@ pub(crate) fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Res
     symlink(&fresh, &pending)?;
     std::fs::rename(&pending, &data)?;
     link(target, files)?;
-    if let Some(old) = old.filter(|old| *old != Path::new(&fresh)) {
-        std::fs::remove_dir_all(target.join(old))?;
-    }
-    Ok(())
+    remove_unused(target, files, &fresh)
 }
 
 fn new_directory(target: &Path) -> io::Result<String> {
@@ -99,18 +95,28 @@ fn links_exist(target: &Path, files: &Files) -> bool {
 }
 
 fn link(target: &Path, files: &Files) -> io::Result<()> {
-    let wanted = visible(files);
-    for name in &wanted {
+    for name in visible(files) {
         let path = target.join(name);
         if path.symlink_metadata().is_err() {
             symlink(Path::new(DATA).join(name), path)?;
         }
     }
+    Ok(())
+}
+
+/// Removes former links and contents, also those of a write that was cut off. Mount points of other volumes stay.
+fn remove_unused(target: &Path, files: &Files, current: &str) -> io::Result<()> {
+    let wanted = visible(files);
     for entry in std::fs::read_dir(target)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("..") && !wanted.contains(name.as_str()) {
+        if name == DATA || name == current || wanted.contains(name.as_str()) {
+            continue;
+        }
+        if entry.file_type()?.is_symlink() {
             std::fs::remove_file(entry.path())?;
+        } else if name.starts_with("..") {
+            std::fs::remove_dir_all(entry.path())?;
         }
     }
     Ok(())
@@ -188,5 +194,18 @@ mod tests {
                 "{bad}"
             );
         }
+    }
+
+    #[test]
+    fn mount_points_stay_and_what_a_crash_left_goes() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for name in ["keys", "..2024_01_01_00_00_00.0"] {
+            std::fs::create_dir(dir.path().join(name)).expect("made");
+        }
+        symlink("..lost", dir.path().join(DATA)).expect("linked");
+        write(dir.path(), &files(&[("a", "1")]), None).expect("written");
+        assert!(dir.path().join("keys").is_dir() && dir.path().join("a").is_file());
+        let names = std::fs::read_dir(dir.path()).expect("a directory").count();
+        assert_eq!(names, 4, "keys, a, ..data and its target");
     }
 }

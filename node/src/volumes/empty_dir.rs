@@ -83,20 +83,25 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     })
 }
 
-/// Makes the volume, if it is not there yet.
+/// Makes the volume, if it is not there yet. Memory is mounted again after a reboot.
 fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), String> {
-    let fresh = !path.exists();
-    std::fs::create_dir_all(path).map_err(text)?;
-    match medium {
-        Medium::Disk => {}
+    if !path.exists() {
+        // Under a name that no volume can have until its mode is set: later, the mode is the pod's own business.
+        let draft = path.with_extension("part");
+        std::fs::create_dir_all(&draft).map_err(text)?;
+        ownership::open_to_all(&draft).map_err(text)?;
+        ownership::give_to_group(&draft, group, false).map_err(text)?;
+        std::fs::rename(&draft, path).map_err(text)?;
+    }
+    let is_new = match medium {
+        Medium::Disk => false,
         Medium::Memory(limit) => tmpfs::mount(path, *limit)?,
         Medium::HugePages(size) => tmpfs::mount_huge_pages(path, *size)?,
+    };
+    match is_new {
+        true => ownership::give_to_group(path, group, false).map_err(text),
+        false => Ok(()),
     }
-    if fresh {
-        ownership::open_to_all(path).map_err(text)?;
-        ownership::give_to_group(path, group, false).map_err(text)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! (`local/driver.rs`). All of it may be asked for twice, and after a crash.
 
 mod driver;
-mod filesystem;
+pub(super) mod filesystem;
 mod folder;
 mod image;
 pub(super) mod loop_device;

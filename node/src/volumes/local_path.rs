@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use tonic::Status;
 
 use super::driver::{Abilities, Driver, Form, NodeInfo, Result, Target, Usage, VolumeUse};
+use super::local::filesystem::grow_mounted;
 use super::mounts;
 use super::program::{blocking, outcome, run, text};
 use super::usage::filled;
@@ -31,6 +32,7 @@ impl Driver for LocalPath {
         Ok(Abilities {
             stage: true,
             usage: true,
+            expand: true,
             ..Abilities::default()
         })
     }
@@ -64,8 +66,16 @@ impl Driver for LocalPath {
         blocking(move || mounts::take_back(&path).map_err(Status::internal)).await
     }
 
-    async fn expand(&self, _: &VolumeUse, _: &Target, _: i64) -> Result<i64> {
-        Ok(0)
+    /// The administrator has enlarged the disk; its file system follows. A directory and a raw device need nothing.
+    async fn expand(&self, volume: &VolumeUse, target: &Target, _: i64) -> Result<i64> {
+        let (path, staging) = (path(volume)?, target.staging.clone().unwrap_or_default());
+        blocking(move || {
+            if let Some(mount) = mounts::at(&staging).map_err(Status::internal)? {
+                grow_mounted(&mount.fs_type, &path, &staging)?;
+            }
+            Ok(0)
+        })
+        .await
     }
 
     async fn usage(&self, _: &str, target: &Target) -> Result<Usage> {

@@ -94,6 +94,32 @@ async fn a_disk_is_formatted_once() {
     }
 }
 
+/// With xfs, which needs no further capability to grow while it is mounted.
+#[tokio::test]
+async fn a_file_system_follows_its_disk() {
+    let Some(disk) = Disk::new() else { return };
+    let enlarge = |bytes: u64| {
+        let image = disk.directory.path().join("image");
+        let image = File::options().write(true).open(image).expect("opened");
+        image.set_len(bytes).expect("a size");
+        let device = disk.device.to_str().expect("text");
+        run("losetup", &["--set-capacity", device]).expect("told");
+    };
+    enlarge(320 << 20);
+    let form = Form::Mount {
+        fs_type: "xfs".into(),
+        flags: Vec::new(),
+        group: None,
+    };
+    let (volume, target) = (volume(&disk.device, form), target(disk.directory.path()));
+    let staging = target.staging.clone().expect("staged");
+    LocalPath.stage(&volume, &staging).await.expect("staged");
+    enlarge(640 << 20);
+    LocalPath.expand(&volume, &target, 0).await.expect("grown");
+    let bytes = filled(&staging).expect("measured").bytes.expect("bytes");
+    assert!(bytes.total > 500 << 20, "{bytes:?}");
+}
+
 #[tokio::test]
 async fn a_disk_may_be_given_as_it_is() {
     let Some(disk) = Disk::new() else { return };

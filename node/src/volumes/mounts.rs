@@ -46,8 +46,10 @@ fn parse(line: &str) -> Option<Mount> {
     let (own, of_all) = line.split_once(" - ")?;
     let own: Vec<&str> = own.split(' ').collect();
     let of_all: Vec<&str> = of_all.split(' ').collect();
-    let is_read_only =
-        |options: Option<&&str>| options.is_some_and(|o| o.split(',').any(|o| o == "ro"));
+    // After an error, ext4 of newer kernels says `rw,emergency_ro`.
+    let is_read_only = |options: Option<&&str>| {
+        options.is_some_and(|o| o.split(',').any(|o| o == "ro" || o == "emergency_ro"))
+    };
     Some(Mount {
         point: unescape(own.get(4)?).into(),
         root: unescape(own.get(3)?).into(),

@@ -18,6 +18,17 @@ pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))
 }
 
+/// Lets every user write to a volume that is as it was made: empty, and root's alone. The local volumes of k3s and kind are so, and
+/// images that do not run as root rely on it.
+pub(super) fn open_if_unused(path: &Path) -> io::Result<()> {
+    let about = std::fs::metadata(path)?;
+    let is_as_made = (about.uid(), about.gid(), about.mode() & 0o7777) == (0, 0, 0o755);
+    match is_as_made && std::fs::read_dir(path)?.next().is_none() {
+        true => open_to_all(path),
+        false => Ok(()),
+    }
+}
+
 /// Gives a tree to the group, as Kubernetes does for fsGroup: readable for it (writable too unless `read_only`), and what is created
 /// below belongs to it as well.
 pub(super) fn give_to_group(path: &Path, group: Option<i64>, read_only: bool) -> io::Result<()> {

@@ -10,7 +10,9 @@ const NONE: Option<&str> = None;
 /// not. Runtimes refuse such containers otherwise.
 pub(crate) fn share(path: &Path) -> Result<(), String> {
     let failed = |error: &dyn std::fmt::Display| format!("share {}: {error}", path.display());
-    let resolved = std::fs::canonicalize(path).map_err(|e| failed(&e))?;
+    // A hostPath that is not there yet is made by the runtime, on the mount of its nearest ancestor.
+    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+    let resolved = std::fs::canonicalize(existing).map_err(|e| failed(&e))?;
     let table = std::fs::read("/proc/self/mountinfo").map_err(|e| failed(&e))?;
     let table = String::from_utf8_lossy(&table);
     // Runtimes look at the path as it is written, also where it leads through a link.

@@ -6,21 +6,26 @@ use nix::mount::MsFlags;
 
 use super::mounts;
 
-/// Mounts a tmpfs, of `limit` bytes if given, unless one is there already.
-pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<(), String> {
+/// Mounts a tmpfs, of `limit` bytes if given, unless one is there already. True if it is new; its mode is then 1777.
+pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, String> {
     mount_once(path, "tmpfs", limit.map(|bytes| format!("size={bytes}")))
 }
 
-/// Mounts huge pages of `size` bytes each, unless they are there already.
-pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<(), String> {
-    mount_once(path, "hugetlbfs", Some(format!("pagesize={size}")))
+/// Mounts huge pages of `size` bytes each, unless they are there already. True if they are new; their mode is then 0777.
+pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<bool, String> {
+    mount_once(
+        path,
+        "hugetlbfs",
+        Some(format!("pagesize={size},mode=0777")),
+    )
 }
 
-fn mount_once(path: &Path, kind: &str, options: Option<String>) -> Result<(), String> {
+fn mount_once(path: &Path, kind: &str, options: Option<String>) -> Result<bool, String> {
     if mounts::is_mount_point(path)? {
-        return Ok(());
+        return Ok(false);
     }
     let (none, options) = (MsFlags::empty(), options.as_deref());
     nix::mount::mount(Some(kind), path, Some(kind), none, options)
+        .map(|()| true)
         .map_err(|e| format!("mount {kind} on {}: {e}", path.display()))
 }

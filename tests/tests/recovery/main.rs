@@ -4,5 +4,6 @@ mod agents;
 mod full_disks;
 mod masters;
 mod network;
+mod ordinary_pods;
 mod restore;
 mod runtime;

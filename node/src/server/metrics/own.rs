@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1;
+use nix::unistd::{SysconfVar, sysconf};
 
 use super::claims;
 use super::text::{Kind, Text, count};
@@ -146,6 +147,10 @@ fn process(text: &mut Text) {
         .lines()
         .find_map(|l| l.strip_prefix("Max open files"));
     let limit = limit.and_then(|l| l.split_whitespace().next()?.parse().ok());
+    let page_bytes = sysconf(SysconfVar::PAGE_SIZE)
+        .ok()
+        .flatten()
+        .unwrap_or(4096);
     let start = count(boot.unsigned_abs()) + field(22) / 100.0;
     for (name, kind, help, value) in [
         (
@@ -170,7 +175,7 @@ fn process(text: &mut Text) {
             "process_resident_memory_bytes",
             Gauge,
             "Resident memory of the process",
-            field(24) * 4096.0,
+            field(24) * count(page_bytes.unsigned_abs()),
         ),
         ("process_open_fds", Gauge, "Open files", count(files as u64)),
         (

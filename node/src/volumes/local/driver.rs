@@ -11,9 +11,9 @@ use super::{DATA, IMAGE, LocalVolumes, Node, kind_of, loop_device};
 use crate::volumes::driver::{
     Abilities, Amount, Driver, Form, NodeInfo, Result, Target, Usage, VolumeUse,
 };
-use crate::volumes::mounts;
 use crate::volumes::program::{run, text};
 use crate::volumes::usage::{filled, signed};
+use crate::volumes::{mounts, ownership};
 
 /// Reads write nothing: databases look at no access times.
 const ALWAYS: &str = "noatime";
@@ -152,6 +152,9 @@ impl Node {
         if mounts::at(staging).map_err(Status::internal)?.is_none() {
             let told = format!("volume {handle} is not mounted at {}", staging.display());
             return Err(Status::failed_precondition(told));
+        }
+        if let Err(error) = ownership::open_if_unused(staging) {
+            tracing::warn!(volume = handle, %error, "only root can write to the new volume");
         }
         std::fs::create_dir_all(&target.path).map_err(failed)?;
         mounts::bind(staging, &target.path, target.read_only).map_err(Status::internal)

@@ -143,19 +143,31 @@ impl Kind {
         Ok(own + MIB <= all)
     }
 
-    /// Lets a mounted file system fill its device. Fails with `Unavailable` where the kernel allows that only to one that is not
-    /// mounted.
+    /// See [`grow_mounted`].
     pub(super) fn grow(&self, device: &Path, mounted_at: &Path) -> Result<()> {
-        if self.name == "xfs" {
-            return run("xfs_growfs", &["-d", text(mounted_at)?]).map(drop);
-        }
-        match outcome("resize2fs", &[text(device)?])? {
+        grow_mounted(self.name, device, mounted_at)
+    }
+}
+
+/// Lets a mounted file system fill its device. Fails with `Unavailable` where the kernel allows that only to one that is not mounted.
+pub(in crate::volumes) fn grow_mounted(
+    fs_type: &str,
+    device: &Path,
+    mounted_at: &Path,
+) -> Result<()> {
+    match fs_type {
+        "xfs" => run("xfs_growfs", &["-d", text(mounted_at)?]).map(drop),
+        "btrfs" => run("btrfs", &["filesystem", "resize", "max", text(mounted_at)?]).map(drop),
+        "ext3" | "ext4" => match outcome("resize2fs", &[text(device)?])? {
             (0, _) => Ok(()),
             (_, told) if told.contains("Permission denied") => Err(Status::unavailable(
                 "the agent lacks CAP_SYS_RESOURCE, so ext4 grows only when no pod has it mounted",
             )),
             (_, told) => Err(Status::internal(told)),
-        }
+        },
+        other => Err(Status::invalid_argument(format!(
+            "a file system of the type {other} cannot be expanded: only ext3, ext4, xfs and btrfs"
+        ))),
     }
 }
 

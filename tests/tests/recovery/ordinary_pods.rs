@@ -1,0 +1,187 @@
+//! Pods as charts write them, each of which a node must start or refuse in Kubernetes' words. One node runs them all at once.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes};
+
+/// What a busy machine may take for one step.
+const PATIENCE: Duration = Duration::from_secs(120);
+const IMAGE: &str = "xebec-example:1";
+const TITLE: &str = "สวัสดี नमस्ते ❤️";
+
+const OBJECTS: &str = r#"
+{apiVersion: v1, kind: ConfigMap, metadata: {name: outer}, data: {a: "1"}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: inner}, stringData: {b: "2"}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 32Mi}}}}
+"#;
+
+/// A pod whose one container runs the script; `container` and `spec` add to it.
+fn pod(name: &str, script: &str, container: Value, spec: Value) -> Value {
+    let mut pod = json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": name, "annotations": {"title": TITLE}},
+        "spec": spec,
+    });
+    let mut container = container;
+    container["name"] = "c".into();
+    container["command"] = json!(["sh", "-c", script]);
+    if container["image"].is_null() {
+        container["image"] = IMAGE.into();
+    }
+    pod["spec"]["containers"] = json!([container]);
+    pod["spec"]["restartPolicy"] = "Never".into();
+    pod["spec"]["terminationGracePeriodSeconds"] = 1.into();
+    pod
+}
+
+/// Pods that end well, and what each one prints.
+fn finishing(new_directory: &str) -> Vec<(Value, String)> {
+    let at = |path: &str| json!({"volumeMounts": [{"name": "v", "mountPath": path}]});
+    let nested = pod(
+        "nested",
+        "cat /etc/app/a /etc/app/keys/b /etc/app/conf.d/b",
+        json!({"volumeMounts": [{"name": "outer", "mountPath": "/etc/app"}, {"name": "inner", "mountPath": "/etc/app/keys"},
+            {"name": "inner", "mountPath": "/etc/app/conf.d/b", "subPath": "b"}]}),
+        json!({"volumes": [{"name": "outer", "configMap": {"name": "outer"}}, {"name": "inner", "secret": {"secretName": "inner"}}]}),
+    );
+    let propagation = pod(
+        "propagation",
+        "test -d /host && echo there",
+        json!({"volumeMounts": [{"name": "v", "mountPath": "/host", "mountPropagation": "HostToContainer"}]}),
+        json!({"volumes": [{"name": "v", "hostPath": {"path": new_directory}}]}),
+    );
+    let not_root = pod(
+        "not-root",
+        "mkdir /data/db && stat -c %u /data/db",
+        at("/data"),
+        json!({"securityContext": {"runAsUser": 1000}, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}),
+    );
+    let memory = pod(
+        "memory",
+        "stat -c '%a %g' /memory",
+        at("/memory"),
+        json!({"securityContext": {"fsGroup": 123}, "volumes": [{"name": "v", "emptyDir": {"medium": "Memory"}}]}),
+    );
+    let letters = pod(
+        "letters",
+        "grep ^title /info/all",
+        at("/info"),
+        json!({"volumes": [{"name": "v", "downwardAPI": {"items": [{"path": "all", "fieldRef": {"fieldPath": "metadata.annotations"}}]}}]}),
+    );
+    let from_file = pod(
+        "from-file",
+        "echo $COLOUR",
+        json!({"env": [{"name": "COLOUR", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "env", "key": "COLOUR"}}}]}),
+        json!({"volumes": [{"name": "v", "emptyDir": {}}], "initContainers": [{"name": "i", "image": IMAGE,
+            "command": ["sh", "-c", "echo \"COLOUR='blue'\" >/v/env"], "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]}),
+    );
+    vec![
+        (nested, "122".into()),
+        (propagation, "there\n".into()),
+        (not_root, "1000\n".into()),
+        (memory, "3777 123\n".into()),
+        (letters, format!("title=\"{TITLE}\"\n")),
+        (from_file, "blue\n".into()),
+    ]
+}
+
+/// Pods that do not end by themselves.
+fn staying() -> [Value; 3] {
+    let probe =
+        json!({"exec": {"command": ["sh", "-c", "sleep 3600 | grep ok"]}, "failureThreshold": 1});
+    let init = json!({"name": "i", "image": IMAGE, "command": ["sleep", "3600"], "resources": {"limits": {"cpu": "100m"}}});
+    [
+        pod(
+            "invalid",
+            "true",
+            json!({"image": "MyTeam/App:1"}),
+            json!({}),
+        ),
+        pod(
+            "stuck",
+            "sleep 3600",
+            json!({"livenessProbe": probe}),
+            json!({}),
+        ),
+        pod(
+            "resized",
+            "true",
+            json!({}),
+            json!({"initContainers": [init]}),
+        ),
+    ]
+}
+
+fn becomes(kubectl: &Kubectl, pod: &str, path: &str, wanted: &str) -> Result<()> {
+    eventually(&format!("{path} of {pod} is {wanted}"), PATIENCE, || {
+        let seen = kubectl.run(&format!("get pod {pod} -o jsonpath={{{path}}}"))?;
+        ensure!(
+            seen == wanted,
+            "{}",
+            kubectl.run(&format!("describe pod {pod}"))?
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn ordinary_pods_start() -> Result<()> {
+    let network = Network::new()?;
+    let host = network.host(11)?;
+    let flags = [format!("--advertise-address={}", host.address)];
+    let mut master = Machine::start(host, "server", "node", &flags)?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    eventually("pods can be made", PATIENCE, || {
+        kubectl.run("get serviceaccount default")
+    })?;
+    kubectl.run_with("apply -f -", OBJECTS)?;
+    let finishing = finishing(&master.data_dir().join("not/there").display().to_string());
+    let all: Vec<Value> = finishing
+        .iter()
+        .map(|(pod, _)| pod.clone())
+        .chain(staying())
+        .collect();
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": all});
+    kubectl.run_with("create -f -", &list.to_string())?;
+
+    for (pod, printed) in &finishing {
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        becomes(&kubectl, name, ".status.phase", "Succeeded")?;
+        let log = kubectl.run(&format!("logs {name}"))?;
+        ensure!(log == *printed, "{name} printed {log:?}");
+    }
+    becomes(
+        &kubectl,
+        "nested",
+        ".status.conditions[*].observedGeneration",
+        "1 1 1 1 1",
+    )?;
+    let reason = ".status.containerStatuses[0].state.waiting.reason";
+    becomes(&kubectl, "invalid", reason, "InvalidImageName")?;
+
+    let limit = ".status.initContainerStatuses[0].resources.limits.cpu";
+    becomes(
+        &kubectl,
+        "resized",
+        ".status.initContainerStatuses[0].started",
+        "true",
+    )?;
+    let patch = json!({"spec": {"initContainers": [{"name": "i", "resources": {"limits": {"cpu": "200m"}}}]}});
+    kubectl.run(&format!(
+        "patch pod resized --subresource=resize --patch={patch}"
+    ))?;
+    becomes(&kubectl, "resized", limit, "200m")?;
+
+    becomes(&kubectl, "stuck", ".status.phase", "Failed")?;
+    let node = |path: &str| kubectl.run(&format!("get --raw /api/v1/nodes/node/proxy/{path}"));
+    contains(&node("runningpods")?, "resized")?;
+    contains(
+        &node("metrics")?,
+        r#"kubelet_terminated_containers_total{container_type="container",exit_code="0",reason="Completed"} 6"#,
+    )
+}
