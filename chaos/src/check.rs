@@ -7,6 +7,7 @@ pub mod available;
 mod fence;
 mod lease;
 mod linear;
+pub mod recovery;
 mod replay;
 mod revision;
 mod search;
@@ -161,6 +162,11 @@ const OF_NODES: &[(&str, &str, Check)] = &[
         "volumes",
         "what a database acknowledged is there when its volume is opened again, and only one pod on one node writes to it",
         volumes::check,
+    ),
+    (
+        "recovery",
+        "60 s after the last fault every pod reaches every pod, Service and name, and a new pod starts; a fault that a machine can see shows in its health, or is repaired, within 10 s",
+        recovery::check,
     ),
     (
         "convergence",

@@ -4,9 +4,11 @@
 
 mod agents;
 mod api;
+pub mod disk;
 mod masters;
 mod member;
 mod network;
+mod restore;
 mod stores;
 
 use std::net::Ipv4Addr;
@@ -20,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::bench::Kubeconfig;
 use crate::bench::store::Client;
 pub use api::{Api, Lines};
-pub use masters::leader;
+pub use masters::{API_PORT, leader};
 pub use member::Member;
 pub use network::{Drop, Network, can_delay};
 
@@ -95,10 +97,10 @@ impl Cluster {
         for number in 0..setting.members {
             let folder = std::path::absolute(setting.folder.join(format!("m{number}")))?;
             std::fs::create_dir_all(folder.join("data"))?;
-            if let Some(bytes) = setting.disk_bytes {
-                mount(&folder.join("data"), bytes)?;
-            }
             let mut member = Member::new(format!("m{number}"), folder);
+            if let Some(bytes) = setting.disk_bytes {
+                disk::mount_memory(&member, bytes)?;
+            }
             member.environment = setting.environment.clone();
             member.environment.extend(preloaded(setting, &member)?);
             members.push(member);
@@ -135,6 +137,21 @@ impl Cluster {
         let program = self.program(&self.members[number]).to_owned();
         let command = self.network.command(number, &program);
         self.members[number].start(command, &program)
+    }
+
+    /// Starts every master and agent that does not run, as a service manager would.
+    pub fn start_all(&mut self) -> Result<()> {
+        for number in 0..self.members.len() {
+            if !self.members[number].runs()? {
+                self.start_member(number)?;
+            }
+        }
+        for number in 0..self.agents.len() {
+            if !self.agents[number].runs()? {
+                self.start_agent(number)?;
+            }
+        }
+        Ok(())
     }
 
     /// Stops the member or agent on a host, and starts it with the newer program or the older one. Answers its name.
@@ -252,30 +269,15 @@ async fn stop_limit(program: &Path) -> Result<Duration> {
 impl std::ops::Drop for Cluster {
     fn drop(&mut self) {
         self.remove_agents();
-        if self.setting.disk_bytes.is_none() {
-            return;
-        }
-        for member in &self.members {
-            let data = member.folder.join("data");
-            // Lazily: the members end only now.
-            let unmounted = std::process::Command::new("umount")
-                .arg("-l")
-                .arg(&data)
-                .status();
-            if !unmounted.is_ok_and(|status| status.success()) {
-                eprintln!("{} stays mounted", data.display());
+        let members = self.members.iter();
+        let members = members.filter(|_| self.setting.disk_bytes.is_some());
+        let agents = self.agents.iter().filter(|_| self.level() == Level::Nodes);
+        for member in members.chain(agents) {
+            if let Err(error) = disk::unmount(member) {
+                eprintln!("the disk of {} stays mounted: {error:#}", member.name);
             }
         }
     }
-}
-
-fn mount(folder: &Path, bytes: u64) -> Result<()> {
-    let status = std::process::Command::new("mount")
-        .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"])
-        .arg(folder)
-        .status()?;
-    ensure!(status.success(), "cannot mount a small disk");
-    Ok(())
 }
 
 /// The environment that loads the libraries of faults, and the files that they look at.

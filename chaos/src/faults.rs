@@ -2,7 +2,9 @@
 
 mod act;
 mod links;
+mod node;
 mod schedule;
+mod symptoms;
 
 use std::fmt;
 use std::str::FromStr;
@@ -32,6 +34,20 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::Reboot, "reboot"),
     (Kind::Provision, "provision"),
     (Kind::Drain, "drain"),
+    (Kind::FullInodes, "full-inodes"),
+    (Kind::Restore, "restore"),
+    (Kind::LinkFlap, "link-flap"),
+    (Kind::FlushRoutes, "flush-routes"),
+    (Kind::FlushRules, "flush-rules"),
+    (Kind::DeleteBridge, "delete-bridge"),
+    (Kind::KillDns, "kill-dns"),
+    (Kind::KillContainerd, "kill-containerd"),
+    (Kind::PauseContainerd, "pause-containerd"),
+    (Kind::ReplaceContainerd, "replace-containerd"),
+    (Kind::PowerCut, "power-cut"),
+    (Kind::NodeFullDisk, "node-full-disk"),
+    (Kind::NodeFullInodes, "node-full-inodes"),
+    (Kind::NodeClock, "node-clock"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -76,6 +92,34 @@ pub enum Kind {
     Provision,
     /// A node gets no pods, and those that it has are deleted.
     Drain,
+    /// No inodes left on the master's disk.
+    FullInodes,
+    /// All masters go back to a snapshot of some seconds ago.
+    Restore,
+    /// A node's link goes down and up, and at last stays down.
+    LinkFlap,
+    /// A node loses all routes that its network manager did not make.
+    FlushRoutes,
+    /// A node's nftables are flushed, and forwarding is turned off.
+    FlushRules,
+    /// The bridge of a node's pods is deleted.
+    DeleteBridge,
+    /// kill -9 of a node's cluster DNS.
+    KillDns,
+    /// kill -9 of a node's containerd.
+    KillContainerd,
+    /// SIGSTOP of a node's containerd, and no SIGCONT.
+    PauseContainerd,
+    /// Another file takes the place of a node's containerd binary.
+    ReplaceContainerd,
+    /// A node ends whole, and its disk loses what was not synced.
+    PowerCut,
+    /// No space left on a node's disk.
+    NodeFullDisk,
+    /// No inodes left on a node's disk.
+    NodeFullInodes,
+    /// A node's clock steps away, and back later.
+    NodeClock,
 }
 
 impl fmt::Display for Kind {
@@ -116,7 +160,23 @@ impl Kind {
     /// Whom it hits, if that is no matter of chance.
     fn target(self) -> Option<Target> {
         match self {
-            Self::Agent | Self::Containers | Self::Reboot | Self::Drain => Some(Target::Node),
+            Self::Agent
+            | Self::Containers
+            | Self::Reboot
+            | Self::Drain
+            | Self::LinkFlap
+            | Self::FlushRoutes
+            | Self::FlushRules
+            | Self::DeleteBridge
+            | Self::KillDns
+            | Self::KillContainerd
+            | Self::PauseContainerd
+            | Self::ReplaceContainerd
+            | Self::PowerCut
+            | Self::NodeFullDisk
+            | Self::NodeFullInodes
+            | Self::NodeClock => Some(Target::Node),
+            Self::Restore => Some(Target::Random),
             Self::Provision => Some(Target::Leader),
             _ => None,
         }

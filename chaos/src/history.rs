@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -273,6 +274,59 @@ pub enum Did {
     Acknowledge(u64),
 }
 
+/// A fault that a machine can see by itself, and what that machine made of it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Symptom {
+    /// Since the start of the run.
+    pub at: Duration,
+    pub fault: String,
+    pub machine: String,
+    pub noticed: Noticed,
+}
+
+/// Times count from the fault.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Noticed {
+    /// Its health named the cause.
+    Shown(Duration),
+    /// It undid the damage before that.
+    Repaired(Duration),
+    /// Neither; this is what its health said at last.
+    Not { health: String },
+}
+
+impl fmt::Display for Noticed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Shown(after) => write!(f, "shown after {:.1} s", after.as_secs_f64()),
+            Self::Repaired(after) => write!(f, "repaired after {:.1} s", after.as_secs_f64()),
+            Self::Not { .. } => f.write_str("not noticed"),
+        }
+    }
+}
+
+/// How a cluster with nodes came back after faults.
+#[derive(Clone, Debug, Serialize)]
+pub struct Recovery {
+    /// When the last fault ended, since the start of the run.
+    pub at: Duration,
+    /// From then until new pods had started and all pods reached each other, or until the wait was given up.
+    pub took: Duration,
+    /// What still did not work then.
+    pub failure: Option<String>,
+}
+
+impl fmt::Display for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let took = self.took.as_secs_f64();
+        match &self.failure {
+            None => write!(f, "recovered after {took:.1} s"),
+            Some(failure) => write!(f, "not recovered after {took:.1} s: {failure}"),
+        }
+    }
+}
+
 /// Everything that was recorded.
 #[derive(Default)]
 pub struct History {
@@ -284,6 +338,8 @@ pub struct History {
     pub members: Vec<MemberEnd>,
     /// In the order in which it was done, whatever the node.
     pub volumes: Vec<VolumeUse>,
+    pub symptoms: Vec<Symptom>,
+    pub recoveries: Vec<Recovery>,
     /// When the workload had ended and the faults were healed.
     pub ended: Nanos,
 }

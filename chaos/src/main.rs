@@ -3,6 +3,7 @@
 mod bench;
 mod check;
 mod cluster;
+mod command;
 mod failover;
 mod faults;
 mod history;
@@ -11,7 +12,9 @@ mod load;
 mod observe;
 mod planted;
 mod power_loss;
+mod processes;
 mod random;
+mod recovery;
 mod report;
 mod rollout;
 mod run;

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::bench::store::{Client, says_it_leads};
 use crate::cluster::{Api, Cluster, Level, connect, leader};
+use crate::history::{Recovery, Symptom};
 
 /// How often members are asked who leads, and how long one may take to say so.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -37,6 +38,10 @@ pub struct Observed {
     pub leader: Option<usize>,
     pub looks: Vec<Look>,
     pub notes: Vec<Note>,
+    /// When the last fault ended.
+    pub healed: Duration,
+    pub symptoms: Vec<Symptom>,
+    pub recoveries: Vec<Recovery>,
 }
 
 impl Observed {

@@ -299,6 +299,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         nodes: args.level == Level::Nodes,
     };
     let (kinds, left_out) = args.kinds(has)?;
+    let either = |one, other| kinds.contains(&one) || kinds.contains(&other);
     let setting = Setting {
         level: args.level,
         program: args.program()?,
@@ -312,8 +313,8 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         folder: args.data_dir.clone(),
         loopback: args.loopback,
         slow_fsync: kinds.contains(&Kind::SlowFsync).then_some(slow_fsync),
-        clock_offset: kinds.contains(&Kind::Clock).then_some(clock_offset),
-        disk_bytes: kinds.contains(&Kind::FullDisk).then_some(DISK_BYTES),
+        clock_offset: either(Kind::Clock, Kind::NodeClock).then_some(clock_offset),
+        disk_bytes: either(Kind::FullDisk, Kind::FullInodes).then_some(DISK_BYTES),
         environment: args.environment.clone(),
     };
     Ok((setting, kinds, left_out))
@@ -330,28 +331,36 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     };
     let shared = Rc::new(Shared::new(cluster.urls()));
     let observed = Rc::new(RefCell::new(Observed::default()));
-    let start = Instant::now();
-    let observer = watch_leader(&cluster, start, observed.clone())?;
+    let begun = Instant::now();
     let pace = Pace {
         clients: args.clients,
         rate: args.rate,
     };
     let load = Load::start(args.level, &cluster, &shared, pace, seed).await?;
+    // The first pods of nodes take a while to start. Other clients' calls are timed from their own start.
+    let start = match args.level {
+        Level::Nodes => Instant::now(),
+        Level::Store | Level::Cluster => begun,
+    };
+    let observer = watch_leader(&cluster, start, observed.clone())?;
     let nemesis = Nemesis {
         observed: observed.clone(),
         start,
     };
     if args.is_upgrade() {
         upgrade::there_and_back(&nemesis, &mut cluster, length, seed).await?;
+        tokio::time::sleep_until(start + length).await;
     } else {
         nemesis
             .run(&mut cluster, &schedule(seed, length, &kinds), length)
             .await?;
     }
-    tokio::time::sleep_until(start + length).await;
     heal(&mut cluster).await?;
-    let history = load.end(&mut cluster, &shared).await?;
+    let mut history = load.end(&mut cluster, &shared).await?;
     observer.abort();
+    let mut observed = observed.take();
+    history.symptoms = std::mem::take(&mut observed.symptoms);
+    history.recoveries = std::mem::take(&mut observed.recoveries);
     let of_containers = match containers {
         Some(containers) => Some(containers.end(&cluster).await?),
         None => None,
@@ -363,7 +372,6 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         let limit = Duration::from_secs_f64(args.leader_change_seconds);
         verdicts.push(check::available::verdict(&history, limit));
     }
-    let observed = observed.take();
     Ok(Run {
         seed,
         members: args.members,

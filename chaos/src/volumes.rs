@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -28,8 +27,10 @@ use crate::history::{Did, VolumeUse};
 use crate::load::pause;
 use crate::random::Random;
 use crate::wait::until;
+use crate::{processes, recovery};
 
 pub use end::{collect, nothing_is_mounted};
+pub use objects::{IMAGE, databases};
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const CHANGE_EVERY: Duration = Duration::from_secs(4);
@@ -52,6 +53,7 @@ pub async fn start(cluster: &Cluster, random: &Random) -> Result<Working> {
     std::fs::create_dir(&journal)?;
     let driver = driver::start(cluster).await?;
     objects::create(&mut cluster.api(0)?, &journal, cluster.agents.len()).await?;
+    recovery::start(cluster).await?;
     let masters = (0..cluster.members.len()).map(|number| cluster.kubeconfig(number));
     let stopping = Rc::new(Cell::new(false));
     let mut clients = JoinSet::new();
@@ -139,7 +141,7 @@ async fn cordon(api: &mut Api, node: &str, closed: bool) -> Result<()> {
 }
 
 /// Asks one master after the other until one has done it.
-async fn asked(cluster: &Cluster, ask: impl AsyncFn(&mut Api) -> Result<()>) -> Result<()> {
+pub async fn asked(cluster: &Cluster, ask: impl AsyncFn(&mut Api) -> Result<()>) -> Result<()> {
     let mut masters = (0..cluster.members.len()).cycle();
     until(NODE_LIMIT, async || {
         let master = masters.next().context("there are masters")?;
@@ -151,25 +153,21 @@ async fn asked(cluster: &Cluster, ask: impl AsyncFn(&mut Api) -> Result<()>) -> 
 /// kill -9 of the databases on one node.
 pub fn kill_databases(cluster: &Cluster, node: usize) -> Result<()> {
     let marks = objects::marks(&journal(cluster)?, &cluster.agents[node].name);
-    for entry in std::fs::read_dir("/proc")? {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str());
-        let Some(process) = name.and_then(|name| name.parse().ok()) else {
-            continue;
-        };
-        // It may have ended meanwhile.
-        let Ok(environment) = std::fs::read(path.join("environ")) else {
-            continue;
-        };
-        let has = |mark: &String| {
-            let mut variables = environment.split(|byte| *byte == 0);
-            variables.any(|variable| variable == mark.as_bytes())
-        };
-        if marks.iter().all(has) {
-            let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
-        }
+    for process in processes::with_variables(&marks) {
+        process.signal(Signal::SIGKILL);
     }
     Ok(())
+}
+
+/// Deletes the pods that come and go: a restore brings some back whose volumes are gone for good.
+pub async fn delete_scratch(cluster: &Cluster) -> Result<()> {
+    let pods = format!("{PODS}?labelSelector=app%3D{}", objects::SCRATCH);
+    let delete = async |api: &mut Api| {
+        api.ok(Method::DELETE, &pods, "", CALL_LIMIT)
+            .await
+            .map(drop)
+    };
+    asked(cluster, delete).await
 }
 
 /// What databases say of themselves, a line for each step: what, node, pod, claim, value.

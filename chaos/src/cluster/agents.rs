@@ -9,7 +9,10 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::masters::API_PORT;
-use super::{Cluster, LOOK_EVERY, Member, START_LIMIT, tail};
+use super::{Cluster, LOOK_EVERY, Level, Member, START_LIMIT, Setting, disk, preloaded, tail};
+use crate::command::{run, run_async};
+use crate::processes::{self, Process};
+use crate::wait::until;
 
 const NODES: &str = "/api/v1/nodes";
 const ASK_LIMIT: Duration = Duration::from_secs(5);
@@ -35,6 +38,9 @@ impl Cluster {
             let name = format!("a{number}");
             let folder = std::path::absolute(self.setting.folder.join(&name))?;
             let mut member = Member::new(name, folder);
+            if self.level() == Level::Nodes {
+                self.equip_for_faults(&mut member)?;
+            }
             let imported = member.data().join("agent/images");
             std::fs::create_dir_all(&imported)?;
             std::fs::copy(&images, imported.join("example.tar"))?;
@@ -55,6 +61,50 @@ impl Cluster {
         self.await_nodes().await
     }
 
+    /// A disk, a clock and a containerd binary of the node's own.
+    fn equip_for_faults(&self, agent: &mut Member) -> Result<()> {
+        disk::mount_ext4(agent)?;
+        let clock_alone = Setting {
+            slow_fsync: None,
+            ..self.setting.clone()
+        };
+        agent.environment = preloaded(&clock_alone, agent)?;
+        let programs = install_containerd(agent)?;
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH")?);
+        agent.environment.push(("PATH".to_owned(), path));
+        Ok(())
+    }
+
+    /// Puts another file in the place of the node's containerd, as a package manager does.
+    pub fn replace_containerd(&self, number: usize) -> Result<()> {
+        install_containerd(&self.agents[number]).map(drop)
+    }
+
+    /// The node's processes outside of containers.
+    pub fn node_processes(&self, number: usize) -> Vec<Process> {
+        let namespace = self.network.namespace(self.agent_host(number));
+        namespace.map_or_else(Vec::new, |path| processes::in_namespace(&path))
+    }
+
+    /// The node loses power: every process ends, and what was not synced to its disk is lost.
+    pub async fn cut_power(&mut self, number: usize) -> Result<()> {
+        // First, so that it cannot tell the masters of a disk that fails.
+        self.agents[number].kill().await?;
+        disk::cut_power(&self.agents[number])?;
+        until(ASK_LIMIT, async || {
+            let mut all = self.node_processes(number);
+            all.extend(processes::children(&all));
+            all.iter().for_each(|one| one.signal(Signal::SIGKILL));
+            sleep(LOOK_EVERY).await;
+            ensure!(all.iter().all(|one| one.has_ended()), "{all:?} still run");
+            Ok(())
+        })
+        .await?;
+        disk::restore_power(&self.agents[number])?;
+        // The kernel forgets, too: devices, rules and mounts.
+        self.halt_node(number).await
+    }
+
     pub fn start_agent(&mut self, number: usize) -> Result<()> {
         let host = self.agent_host(number);
         let program = self.program(&self.agents[number]).to_owned();
@@ -66,10 +116,7 @@ impl Cluster {
     pub async fn halt_node(&mut self, number: usize) -> Result<()> {
         self.agents[number].kill().await?;
         let command = self.halt_command(number)?;
-        let output = tokio::process::Command::from(command).output().await?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "halting node {number}: {said}");
-        Ok(())
+        run_async(&mut command.into()).await.map(drop)
     }
 
     /// Waits until every agent's Node is Ready.
@@ -123,6 +170,18 @@ impl Cluster {
     }
 }
 
+/// Copies the machine's containerd into a folder of the agent's, and answers that folder.
+fn install_containerd(agent: &Member) -> Result<PathBuf> {
+    let path = std::env::var_os("PATH").context("no PATH")?;
+    let mut found = std::env::split_paths(&path).map(|folder| folder.join("containerd"));
+    let original = found.find(|file| file.is_file()).context("no containerd")?;
+    let folder = agent.folder.join("bin");
+    std::fs::create_dir_all(&folder)?;
+    std::fs::copy(original, folder.join("new"))?;
+    std::fs::rename(folder.join("new"), folder.join("containerd"))?;
+    Ok(folder)
+}
+
 fn is_ready(node: &serde_json::Value) -> bool {
     let conditions = node["status"]["conditions"].as_array();
     conditions
@@ -136,11 +195,4 @@ fn script(name: &str) -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
     let manifest = manifest.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     Path::new(&manifest).join("../scripts").join(name)
-}
-
-fn run(command: &mut Command) -> Result<()> {
-    let output = command.output().with_context(|| format!("{command:?}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {said}");
-    Ok(())
 }

@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Api, Cluster, START_LIMIT};
 use crate::bench::Kubeconfig;
+use crate::command::run_async;
 
-pub(super) const API_PORT: u16 = 6443;
+pub const API_PORT: u16 = 6443;
 /// What tells that a master serves, the store behind it included.
 const READY: &str = "/readyz";
 const READY_LIMIT: Duration = Duration::from_secs(5);
@@ -49,20 +50,13 @@ impl Cluster {
         self.members[number].arguments = arguments;
     }
 
-    async fn xebec(&self, number: usize, arguments: &[&str]) -> Result<String> {
+    pub(super) async fn xebec(&self, number: usize, arguments: &[&str]) -> Result<String> {
         let mut command = self
             .network
             .command(number, self.program(&self.members[number]));
         let data = self.members[number].data();
-        let output = command
-            .args(arguments)
-            .arg("--data-dir")
-            .arg(data)
-            .output()
-            .await?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "xebec {arguments:?}: {said}");
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+        let printed = run_async(command.args(arguments).arg("--data-dir").arg(data)).await?;
+        Ok(printed.trim().to_owned())
     }
 
     /// A token to join with, made by that master.

@@ -7,7 +7,9 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+
+use crate::command::run;
 
 pub struct Network {
     /// None on loopback.
@@ -76,16 +78,28 @@ impl Network {
             "link add {name} type veth peer name eth0 netns {name}"
         ))?;
         ip(&format!("link set {name} master {bridge} up"))?;
-        let (address, gateway) = (self.address(host), self.gateway());
-        for arguments in [
-            "link set lo up".to_owned(),
-            format!("addr add {address}/24 dev eth0"),
-            "link set eth0 up".to_owned(),
-            format!("route add default via {gateway}"),
-        ] {
-            ip(&format!("-n {name} {arguments}"))?;
-        }
-        Ok(())
+        self.ip(host, "link set lo up")?;
+        self.ip(
+            host,
+            &format!("addr add {}/24 dev eth0", self.address(host)),
+        )?;
+        self.link_up(host)
+    }
+
+    /// The host has its link and its own routes, as its network manager would see to.
+    pub fn link_up(&self, host: usize) -> Result<()> {
+        let ([a, b, c], address) = (self.prefix, self.address(host));
+        let subnet = format!("{a}.{b}.{c}.0/24 dev eth0 proto kernel scope link src {address}");
+        self.ip(host, "link set eth0 up")?;
+        self.ip(host, &format!("route replace {subnet}"))?;
+        let default = format!("route replace default via {}", self.gateway());
+        self.ip(host, &default).map(drop)
+    }
+
+    /// Runs `ip` on the host; answers what it printed.
+    pub fn ip(&self, host: usize, arguments: &str) -> Result<String> {
+        let bridge = self.bridge.as_ref().context("loopback has no hosts")?;
+        ip(&format!("-n {bridge}h{host} {arguments}"))
     }
 
     pub fn has_links(&self) -> bool {
@@ -239,14 +253,8 @@ fn addresses_in_use() -> Result<Vec<Ipv4Addr>> {
         .collect())
 }
 
-fn ip(arguments: &str) -> Result<()> {
-    let output = Command::new("ip").args(arguments.split(' ')).output();
-    let output = output.with_context(|| format!("ip {arguments}"))?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("ip {arguments}: {}", said.trim());
-    }
-    Ok(())
+fn ip(arguments: &str) -> Result<String> {
+    run(Command::new("ip").args(arguments.split(' ')))
 }
 
 #[cfg(test)]

@@ -10,18 +10,23 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target};
-use crate::cluster::{Cluster, Drop, ask, set_clock, set_delay};
+use super::{Kind, Step, Strike, Target, node, symptoms};
+use crate::cluster::disk::{self, Resource};
+use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
 use crate::observe::{Note, Observed};
 use crate::random::Random;
-use crate::volumes;
+use crate::{recovery, volumes};
 
 /// How long [`Kind::SlowFsync`] delays each, milliseconds.
 const DELAYS_MS: [u64; 3] = [50, 200, 1000];
 /// How far [`Kind::Clock`] sets a clock wrong, seconds: certificates and leases must not mind.
 const CLOCK_SECONDS: [i64; 5] = [-60, -3, 3, 60, 3600];
+/// The same where there are nodes: as far as a machine without a battery is off, and past the end of certificates.
+pub const LARGE_CLOCK_STEPS: [i64; 5] = [-400 * 86_400, -3600, 60, 3600, 400 * 86_400];
+/// With nodes, the cluster must recover after so many steps.
+const STEPS_BETWEEN_RECOVERIES: usize = 4;
 /// Between the changes of a flapping link.
-const FLAP_EVERY: Duration = Duration::from_millis(700);
+pub const FLAP_EVERY: Duration = Duration::from_millis(700);
 /// How long a member may take to come back before the run goes on without it.
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 
@@ -52,17 +57,20 @@ impl Kind {
                 has.slow_fsync,
                 "needs the library slow-fsync beside this program (cargo build -p slow-fsync)",
             ),
-            Self::Clock => (
+            _ if self.needs_nodes() && !has.nodes => (false, "needs nodes (--level nodes)"),
+            Self::Clock | Self::NodeClock => (
                 has.clock_offset,
                 "needs the library clock-offset beside this program (cargo build -p clock-offset)",
             ),
             Self::FullDisk => (has.small_disk, "needs to mount small disks (root)"),
-            Self::Agent | Self::Containers | Self::Reboot | Self::Provision | Self::Drain => {
-                (has.nodes, "needs nodes (--level nodes)")
-            }
             _ => (true, ""),
         };
         (!there).then_some(what)
+    }
+
+    fn needs_nodes(self) -> bool {
+        matches!(self, Self::Provision | Self::FullInodes | Self::Restore)
+            || self.target() == Some(Target::Node)
     }
 }
 
@@ -72,12 +80,21 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Carries the schedule out. What takes longer than planned moves what comes after it, and what would then end after
-    /// `length` is left.
+    /// Carries the schedule out, and returns after `length`. What takes longer than planned moves what comes after it, and what
+    /// would then end after `length` is left. A cluster with nodes that does not recover ends it early.
     pub async fn run(&self, cluster: &mut Cluster, steps: &[Step], length: Duration) -> Result<()> {
-        let mut late = Duration::ZERO;
+        let (mut late, mut unchecked) = (Duration::ZERO, 0);
         for step in steps {
-            let begin = self.start + step.at + late;
+            let planned = self.start + step.at + late;
+            // A restore takes back all that is under way, which no node could be blamed for.
+            let is_restore = step.strikes.iter().any(|one| one.kind == Kind::Restore);
+            if unchecked == STEPS_BETWEEN_RECOVERIES || is_restore && unchecked > 0 {
+                unchecked = 0;
+                if !self.recovers(cluster).await? {
+                    return Ok(());
+                }
+            }
+            let begin = planned.max(Instant::now());
             let until = begin + step.lasts;
             if until > self.start + length {
                 break;
@@ -85,9 +102,26 @@ impl Nemesis {
             sleep_until(begin).await;
             let text = self.step(cluster, step, until).await?;
             self.note(begin - self.start, text);
-            late += Instant::now().saturating_duration_since(until);
+            late += Instant::now().saturating_duration_since(planned + step.lasts);
+            unchecked += 1;
+        }
+        if unchecked == 0 || self.recovers(cluster).await? {
+            sleep_until(self.start + length).await;
         }
         Ok(())
+    }
+
+    /// Waits until pods work again after the last fault, and records how that went. True where there are no nodes.
+    async fn recovers(&self, cluster: &mut Cluster) -> Result<bool> {
+        if cluster.level() != Level::Nodes {
+            return Ok(true);
+        }
+        let at = self.observed.borrow().healed;
+        let recovery = recovery::wait(cluster, self.start, at).await?;
+        println!("{:6.1} s: {recovery}", at.as_secs_f64());
+        let recovered = recovery.failure.is_none();
+        self.observed.borrow_mut().recoveries.push(recovery);
+        Ok(recovered)
     }
 
     /// Tells of something that began then and has ended now.
@@ -107,10 +141,23 @@ impl Nemesis {
         for strike in &step.strikes {
             let targets = self.targets(cluster, strike);
             texts.push(format!("{} {} {targets:?}", strike.kind, strike.target));
+            let expected = match cluster.level() {
+                Level::Nodes => symptoms::expect(cluster, strike.kind, &targets).await?,
+                Level::Store | Level::Cluster => None,
+            };
             let struck = self.strike(cluster, strike, &targets, until, &mut drops);
             struck.await.with_context(|| texts.join(", "))?;
+            if let Some(expected) = expected {
+                let seen = expected.observe(cluster, self.start.elapsed()).await?;
+                texts.extend(
+                    seen.iter()
+                        .map(|one| format!("{}: {}", one.machine, one.noticed)),
+                );
+                self.observed.borrow_mut().symptoms.extend(seen);
+            }
         }
         sleep_until(until).await;
+        self.observed.borrow_mut().healed = self.start.elapsed();
         heal(cluster).await?;
         Ok(texts.join(", "))
     }
@@ -159,12 +206,17 @@ impl Nemesis {
                     .try_for_each(|target| set_delay(&cluster.members[*target], delay))
             }
             Kind::Clock => {
-                let offset = *random.clone().pick(&CLOCK_SECONDS);
+                let offset = *random.clone().pick(match cluster.level() {
+                    Level::Nodes => &LARGE_CLOCK_STEPS,
+                    Level::Store | Level::Cluster => &CLOCK_SECONDS,
+                });
                 targets
                     .iter()
                     .try_for_each(|target| set_clock(&cluster.members[*target], offset))
             }
-            Kind::FullDisk => targets.iter().try_for_each(|target| fill(cluster, *target)),
+            Kind::FullDisk => fill(cluster, targets, Resource::Bytes),
+            Kind::FullInodes => fill(cluster, targets, Resource::Inodes),
+            Kind::Restore => restore(cluster, targets[0], until).await,
             Kind::Members => replace(cluster, targets[0]).await,
             Kind::RollingRestart => rolling_restart(cluster).await,
             Kind::Flap => flap(cluster, targets, until, drops).await,
@@ -174,10 +226,6 @@ impl Nemesis {
             Kind::Delay => targets
                 .iter()
                 .try_for_each(|target| cluster.network.set_delay(*target, true)),
-            Kind::Agent => cluster.agents[targets[0]].kill().await,
-            Kind::Containers => volumes::kill_databases(cluster, targets[0]),
-            Kind::Reboot => cluster.halt_node(targets[0]).await,
-            Kind::Drain => volumes::drain(cluster, targets[0]).await,
             Kind::Provision => {
                 let name = format!("provision-{}", random.clone().below(1_000_000));
                 // A cluster that is still busy with the last fault may make none in time.
@@ -186,6 +234,7 @@ impl Nemesis {
                 }
                 kill(cluster, targets).await
             }
+            of_a_node => node::strike(cluster, of_a_node, targets[0], random).await,
         }
     }
 }
@@ -250,17 +299,19 @@ async fn rolling_restart(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Where the file that fills a disk lies.
-fn filler(cluster: &Cluster, number: usize) -> std::path::PathBuf {
-    cluster.members[number].folder.join("data").join("filler")
+fn fill(cluster: &Cluster, targets: &[usize], resource: Resource) -> Result<()> {
+    for target in targets {
+        disk::fill(&cluster.members[*target], resource);
+    }
+    Ok(())
 }
 
-fn fill(cluster: &Cluster, number: usize) -> Result<()> {
-    use std::io::Write;
-    let mut file = std::fs::File::create(filler(cluster, number))?;
-    let block = vec![0; 1 << 20];
-    while file.write_all(&block).is_ok() {}
-    Ok(())
+/// What happens until `until` is lost.
+async fn restore(cluster: &mut Cluster, master: usize, until: Instant) -> Result<()> {
+    let snapshot = cluster.save_snapshot(master).await?;
+    sleep_until(until).await;
+    cluster.restore(master, &snapshot).await?;
+    volumes::delete_scratch(cluster).await
 }
 
 /// Undoes all faults: every member runs, hears the others, and has its disk.
@@ -278,22 +329,15 @@ pub async fn heal(cluster: &mut Cluster) -> Result<()> {
         if cluster.members[number].clock_file().exists() {
             set_clock(&cluster.members[number], 0)?;
         }
-        if std::fs::remove_file(filler(cluster, number)).is_ok() {
-            was_full = true;
-        }
-        if !cluster.members[number].runs()? {
-            cluster.start_member(number)?;
-        }
+        was_full |= disk::empty(&cluster.members[number]);
     }
-    for number in 0..cluster.agents.len() {
-        if !cluster.agents[number].runs()? {
-            cluster.start_agent(number)?;
-        }
-    }
+    (0..cluster.agents.len()).try_for_each(|number| node::heal(cluster, number))?;
+    cluster.start_all()?;
     if !cluster.agents.is_empty() {
         volumes::uncordon(cluster).await?;
     }
-    if was_full {
+    // Masters must do without.
+    if was_full && cluster.level() == Level::Store {
         disarm(cluster).await;
     }
     Ok(())

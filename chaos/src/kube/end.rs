@@ -75,8 +75,8 @@ pub async fn collect(
         gone: Vec::new(),
         events: kube.events.take().into_values().collect(),
         members,
-        volumes: Vec::new(),
         ended,
+        ..History::default()
     })
 }
 

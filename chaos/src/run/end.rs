@@ -70,8 +70,8 @@ pub async fn collect(
         gone: shared.gone.take(),
         events,
         members,
-        volumes: Vec::new(),
         ended,
+        ..History::default()
     })
 }
 
@@ -167,6 +167,12 @@ pub fn save(history: &History, file: &Path) -> Result<()> {
     }
     for volume in &history.volumes {
         line(json!({ "volume": volume }))?;
+    }
+    for symptom in &history.symptoms {
+        line(json!({ "symptom": symptom }))?;
+    }
+    for recovery in &history.recoveries {
+        line(json!({ "recovery": recovery }))?;
     }
     Ok(out.flush()?)
 }

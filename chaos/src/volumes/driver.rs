@@ -1,11 +1,15 @@
 //! The project's CSI driver for tests, on all nodes: its volumes move from node to node, as those of a storage system do.
 
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value as Json, json};
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::{CALL_LIMIT, NODE_LIMIT};
 use crate::cluster::{Api, Cluster, Member};
@@ -15,9 +19,11 @@ use crate::wait::until;
 const NAME: &str = "disks.example";
 pub const CLASS: &str = "disks";
 
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
 /// Its processes. They end when it is dropped.
 pub struct Driver {
-    _processes: Vec<Child>,
+    _kept: JoinSet<()>,
 }
 
 fn socket(agent: &Member) -> PathBuf {
@@ -26,16 +32,26 @@ fn socket(agent: &Member) -> PathBuf {
         .join(format!("agent/kubelet/plugins/{NAME}/csi.sock"))
 }
 
-fn start_one(program: &Path, log: &Path, command: &mut dyn FnMut(&mut Command)) -> Result<Child> {
+/// Runs one of its processes as a DaemonSet would: again when it has ended, or when its socket went with its node's power.
+async fn keep(mut command: Command, socket: PathBuf) {
+    let serves = || UnixStream::connect(&socket).is_ok();
+    loop {
+        let mut process = command.kill_on_drop(true).spawn();
+        sleep(LOOK_EVERY).await;
+        while let Ok(Ok(None)) = process.as_mut().map(Child::try_wait)
+            && serves()
+        {
+            sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+fn command(program: &Path, log: &Path) -> Result<Command> {
     let log = std::fs::File::create(log)?;
-    let mut process = Command::new(program);
-    command(&mut process);
-    let process = process
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log);
-    let child = process.kill_on_drop(true).spawn();
-    child.with_context(|| format!("cannot start {}", program.display()))
+    let mut command = Command::new(program);
+    command.stdin(Stdio::null()).stdout(log.try_clone()?);
+    command.stderr(log);
+    Ok(command)
 }
 
 /// Starts it, and waits until all nodes know it.
@@ -46,24 +62,27 @@ pub async fn start(cluster: &Cluster) -> Result<Driver> {
     std::fs::create_dir(&data)?;
     let mut api = cluster.api(0)?;
     create_class(&mut api).await?;
-    let mut processes = Vec::new();
+    let mut kept = JoinSet::new();
     for agent in &cluster.agents {
-        let log = data.join(format!("{}.log", agent.name));
+        let mut plugin = command(&program, &data.join(format!("{}.log", agent.name)))?;
         let registration = format!("agent/kubelet/plugins_registry/{NAME}-reg.sock");
-        processes.push(start_one(&program, &log, &mut |plugin| {
-            plugin.args(["plugin", NAME, &agent.name]).arg(&data);
-            plugin
-                .arg(socket(agent))
-                .arg(agent.data().join(&registration));
-        })?);
+        plugin.args(["plugin", NAME, &agent.name]).arg(&data);
+        plugin
+            .arg(socket(agent))
+            .arg(agent.data().join(registration));
+        kept.spawn(keep(plugin, socket(agent)));
     }
     let first = cluster.agents.first().context("a node")?;
-    let kubeconfig = cluster.members[0].data().join("server/admin.kubeconfig");
-    let log = data.join("controller.log");
-    processes.push(start_one(&program, &log, &mut |controller| {
-        controller.args(["controller", NAME]).arg(socket(first));
-        controller.arg(&kubeconfig);
-    })?);
+    // A copy: the first master's own goes when that master is replaced.
+    let kubeconfig = data.join("kubeconfig");
+    std::fs::copy(
+        cluster.members[0].data().join("server/admin.kubeconfig"),
+        &kubeconfig,
+    )?;
+    let mut controller = command(&program, &data.join("controller.log"))?;
+    controller.args(["controller", NAME]).arg(socket(first));
+    controller.arg(&kubeconfig);
+    kept.spawn(keep(controller, socket(first)));
     for agent in &cluster.agents {
         let path = format!("/apis/storage.k8s.io/v1/csinodes/{}", agent.name);
         until(NODE_LIMIT, async || {
@@ -74,9 +93,7 @@ pub async fn start(cluster: &Cluster) -> Result<Driver> {
         })
         .await?;
     }
-    Ok(Driver {
-        _processes: processes,
-    })
+    Ok(Driver { _kept: kept })
 }
 
 async fn create_class(api: &mut Api) -> Result<()> {

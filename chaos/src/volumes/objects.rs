@@ -8,12 +8,13 @@ use serde_json::{Value as Json, json};
 
 use super::{CALL_LIMIT, driver};
 use crate::cluster::Api;
+use crate::recovery::SERVE;
 
-const IMAGE: &str = "xebec-example:1";
+pub const IMAGE: &str = "xebec-example:1";
 const SIZE: &str = "64Mi";
 pub const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
 pub const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
-const SCRATCH: &str = "scratch";
+pub const SCRATCH: &str = "scratch";
 
 /// Values are lines: if the last one is not their number, some are missing. `sync` comes before a value is acknowledged.
 const DATABASE: &str = r#"
@@ -44,13 +45,13 @@ fn claim(labels: &Json, class: Option<&str>) -> Json {
     claim
 }
 
-fn databases(name: &str, journal: &Path, replicas: usize, class: Option<&str>) -> Json {
+fn stateful_set(name: &str, journal: &Path, replicas: usize, class: Option<&str>) -> Json {
     let labels = json!({"app": name});
     let mut claim = claim(&labels, class);
     claim["metadata"]["name"] = "data".into();
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let database = json!({
-        "name": "database", "image": IMAGE, "command": ["sh", "-c", DATABASE],
+        "name": "database", "image": IMAGE, "command": ["sh", "-c", format!("{SERVE}{DATABASE}")],
         "env": [
             {"name": "JOURNAL", "value": journal},
             {"name": "NODE", "valueFrom": field("spec.nodeName")},
@@ -73,10 +74,15 @@ fn databases(name: &str, journal: &Path, replicas: usize, class: Option<&str>) -
     })
 }
 
+/// The label selector of the databases' pods, and how many there are with so many nodes.
+pub fn databases(nodes: usize) -> (String, usize) {
+    ("app in (near,far)".to_owned(), 2 * nodes)
+}
+
 /// Databases whose volumes stay on their nodes, others whose volumes follow them, and no scratch pods yet.
 pub async fn create(api: &mut Api, journal: &Path, nodes: usize) -> Result<()> {
-    let near = databases("near", journal, nodes, None);
-    let far = databases("far", journal, nodes, Some(driver::CLASS));
+    let near = stateful_set("near", journal, nodes, None);
+    let far = stateful_set("far", journal, nodes, Some(driver::CLASS));
     let pod = scratch("");
     let labels = &pod["metadata"]["labels"];
     let others = json!({

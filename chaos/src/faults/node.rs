@@ -1,0 +1,107 @@
+//! Faults that hit one node with real containers.
+
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use nix::sys::signal::Signal;
+use tokio::time::sleep;
+
+use super::Kind;
+use super::act::{FLAP_EVERY, LARGE_CLOCK_STEPS};
+use crate::cluster::disk::{self, Resource};
+use crate::cluster::{Cluster, set_clock};
+use crate::command::run_async;
+use crate::processes::Process;
+use crate::random::Random;
+use crate::volumes;
+
+/// The names of processes.
+pub const CONTAINERD: &str = "containerd";
+pub const DNS: &str = "xebec-dns";
+
+pub async fn strike(
+    cluster: &mut Cluster,
+    kind: Kind,
+    node: usize,
+    mut random: Random,
+) -> Result<()> {
+    let host = cluster.agent_host(node);
+    let signal = |name, signal| {
+        named(cluster, node, name)
+            .iter()
+            .for_each(|one| one.signal(signal))
+    };
+    match kind {
+        Kind::Agent => cluster.agents[node].kill().await?,
+        Kind::Containers => volumes::kill_databases(cluster, node)?,
+        Kind::Reboot => cluster.halt_node(node).await?,
+        Kind::PowerCut => cluster.cut_power(node).await?,
+        Kind::Drain => volumes::drain(cluster, node).await?,
+        Kind::LinkFlap => flap(cluster, host, random.between(0, 2)).await?,
+        Kind::FlushRoutes => {
+            cluster.network.ip(host, "route flush table main")?;
+            cluster.network.link_up(host)?;
+        }
+        Kind::FlushRules => {
+            let script = "nft flush ruleset && echo 0 >/proc/sys/net/ipv4/ip_forward";
+            shell(cluster, host, script).await?;
+        }
+        Kind::DeleteBridge => {
+            for bridge in bridges(cluster, host)? {
+                cluster.network.ip(host, &format!("link del {bridge}"))?;
+            }
+        }
+        Kind::KillDns => signal(DNS, Signal::SIGKILL),
+        Kind::KillContainerd => signal(CONTAINERD, Signal::SIGKILL),
+        Kind::PauseContainerd => signal(CONTAINERD, Signal::SIGSTOP),
+        Kind::ReplaceContainerd => cluster.replace_containerd(node)?,
+        Kind::NodeFullDisk => disk::fill(&cluster.agents[node], Resource::Bytes),
+        Kind::NodeFullInodes => disk::fill(&cluster.agents[node], Resource::Inodes),
+        Kind::NodeClock => set_clock(&cluster.agents[node], *random.pick(&LARGE_CLOCK_STEPS))?,
+        other => bail!("{other} is no fault of a node"),
+    }
+    Ok(())
+}
+
+/// Undoes what no node can undo by itself.
+pub fn heal(cluster: &Cluster, node: usize) -> Result<()> {
+    let agent = &cluster.agents[node];
+    disk::empty(agent);
+    if agent.clock_file().exists() {
+        set_clock(agent, 0)?;
+    }
+    cluster.network.link_up(cluster.agent_host(node))
+}
+
+async fn flap(cluster: &Cluster, host: usize, times: u64) -> Result<()> {
+    let down = || cluster.network.ip(host, "link set eth0 down").map(drop);
+    for _ in 0..times {
+        down()?;
+        sleep(FLAP_EVERY).await;
+        cluster.network.link_up(host)?;
+        sleep(FLAP_EVERY).await;
+    }
+    down()
+}
+
+/// The node's processes of this name.
+pub fn named(cluster: &Cluster, node: usize, name: &str) -> Vec<Process> {
+    let all = cluster.node_processes(node).into_iter();
+    all.filter(|process| process.is_named(name)).collect()
+}
+
+pub fn bridges(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
+    let listed = cluster.network.ip(host, "-brief link show type bridge")?;
+    Ok(first_words(&listed))
+}
+
+pub fn first_words(lines: &str) -> Vec<String> {
+    let words = lines.lines().filter_map(|line| line.split(' ').next());
+    words.map(str::to_owned).collect()
+}
+
+/// Runs a script on the host; answers what it printed.
+pub async fn shell(cluster: &Cluster, host: usize, script: &str) -> Result<String> {
+    let mut command = cluster.network.command(host, Path::new("sh"));
+    run_async(command.args(["-c", script])).await
+}

@@ -1,0 +1,151 @@
+//! What a machine can see of a fault by itself, and how soon its health says so or the damage is gone.
+//!
+//! Health is asked on the machine itself, so that no fault of the network hides the answer.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::Kind;
+use super::node::{CONTAINERD, DNS, bridges, first_words, named, shell};
+use crate::check::recovery::HEALTH_LIMIT;
+use crate::cluster::{API_PORT, Cluster};
+use crate::history::{Noticed, Symptom};
+
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+const AGENT_HEALTH: &str = "http://127.0.0.1:10248/healthz";
+
+/// The machines that can see a fault, and what they had before it.
+pub struct Expected {
+    kind: Kind,
+    /// The health checks of which one must fail.
+    checks: &'static [&'static str],
+    hosts: Vec<usize>,
+    /// Of a fault that the node can undo: see [`state`].
+    before: Option<BTreeSet<String>>,
+}
+
+/// To be called just before the fault strikes its targets. None if no machine can see it.
+pub async fn expect(cluster: &Cluster, kind: Kind, targets: &[usize]) -> Result<Option<Expected>> {
+    let masters = cluster.members.len();
+    let node = || vec![cluster.agent_host(targets[0])];
+    let others = || (0..masters).filter(|m| !targets.contains(m)).collect();
+    let (hosts, checks): (Vec<usize>, &[&str]) = match kind {
+        Kind::Isolate | Kind::CutOff | Kind::OneWay if masters > 1 => (targets.into(), &["etcd"]),
+        Kind::Kill | Kind::Pause if 2 * targets.len() >= masters => (others(), &["etcd"]),
+        Kind::FullDisk | Kind::FullInodes => (targets.into(), &["disk"]),
+        Kind::NodeFullDisk | Kind::NodeFullInodes => (node(), &["disk"]),
+        Kind::LinkFlap => (node(), &["routes", "api-server"]),
+        Kind::FlushRoutes => (node(), &["routes", "pod-network"]),
+        Kind::FlushRules => (node(), &["proxy", "pod-network"]),
+        Kind::DeleteBridge => (node(), &["pod-network"]),
+        Kind::KillDns => (node(), &["dns"]),
+        Kind::KillContainerd | Kind::PauseContainerd | Kind::ReplaceContainerd => {
+            (node(), &["runtime"])
+        }
+        _ => return Ok(None),
+    };
+    let before = state(cluster, kind, targets[0]).await?;
+    Ok(Some(Expected {
+        kind,
+        checks,
+        hosts,
+        before,
+    }))
+}
+
+/// The process that a fault hits, if it does.
+fn victim(kind: Kind) -> Option<&'static str> {
+    match kind {
+        Kind::KillDns => Some(DNS),
+        Kind::KillContainerd | Kind::PauseContainerd | Kind::ReplaceContainerd => Some(CONTAINERD),
+        _ => None,
+    }
+}
+
+/// What the node has of the things that this fault takes away; none for a fault that no node can undo.
+async fn state(cluster: &Cluster, kind: Kind, node: usize) -> Result<Option<BTreeSet<String>>> {
+    let host = cluster.agent_host(node);
+    let things = match (kind, victim(kind)) {
+        (_, Some(name)) => {
+            let found = named(cluster, node, name).into_iter();
+            found.map(|process| process.0.to_string()).collect()
+        }
+        (Kind::FlushRoutes, _) => first_words(&cluster.network.ip(host, "route")?),
+        (Kind::DeleteBridge, _) => bridges(cluster, host)?,
+        (Kind::FlushRules, _) => {
+            let script = "nft list tables && cat /proc/sys/net/ipv4/ip_forward";
+            let listed = shell(cluster, host, script).await?;
+            listed.lines().map(str::to_owned).collect()
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(things.into_iter().collect()))
+}
+
+impl Expected {
+    /// To be called once the fault has struck; it must last until this returns.
+    pub async fn observe(&self, cluster: &Cluster, at: Duration) -> Result<Vec<Symptom>> {
+        let struck = Instant::now();
+        let one = async |host: &usize| {
+            let noticed = self.wait(cluster, *host, struck).await?;
+            let machine = cluster.members.iter().chain(&cluster.agents).nth(*host);
+            anyhow::Ok(Symptom {
+                at,
+                fault: self.kind.to_string(),
+                machine: machine.map(|one| one.name.clone()).unwrap_or_default(),
+                noticed,
+            })
+        };
+        try_join_all(self.hosts.iter().map(one)).await
+    }
+
+    async fn wait(&self, cluster: &Cluster, host: usize, struck: Instant) -> Result<Noticed> {
+        loop {
+            let after = struck.elapsed();
+            if self.is_repaired(cluster, host).await? {
+                return Ok(Noticed::Repaired(after));
+            }
+            // A machine that another fault has stopped does not look healthy either.
+            let Some(health) = health(cluster, host).await else {
+                return Ok(Noticed::Shown(after));
+            };
+            let fails = |check: &&str| health.contains(&format!("[-]{check}"));
+            if self.checks.iter().any(fails) {
+                return Ok(Noticed::Shown(after));
+            }
+            if after > HEALTH_LIMIT {
+                return Ok(Noticed::Not { health });
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn is_repaired(&self, cluster: &Cluster, host: usize) -> Result<bool> {
+        let Some(before) = &self.before else {
+            return Ok(false);
+        };
+        let now = state(cluster, self.kind, host - cluster.members.len()).await?;
+        let now = now.unwrap_or_default();
+        Ok(match victim(self.kind) {
+            Some(_) => !now.is_subset(before),
+            None => now.is_superset(before),
+        })
+    }
+}
+
+/// A master's `/readyz` or an agent's `/healthz`; none if it does not answer.
+async fn health(cluster: &Cluster, host: usize) -> Option<String> {
+    let url = match host < cluster.members.len() {
+        true => format!(
+            "https://{}:{API_PORT}/readyz?verbose",
+            cluster.address(host)
+        ),
+        false => AGENT_HEALTH.to_owned(),
+    };
+    let script = format!("curl --silent --insecure --noproxy '*' --max-time 5 '{url}'");
+    shell(cluster, host, &script).await.ok()
+}
