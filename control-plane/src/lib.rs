@@ -13,9 +13,10 @@ mod local_storage;
 mod own_node;
 mod rotation;
 
+pub use api_machinery::Schedule;
 pub use config::ControlPlaneConfig;
 pub use control_plane::{ControlPlane, ControlPlaneError, certificates};
-pub use controllers::{AutoscalingOptions, ControllerList, Schedule};
+pub use controllers::{AutoscalingOptions, ControllerList};
 pub use endpoints::LivingMasters;
 pub use leader::Leadership;
 pub use scheduler::Configuration as SchedulerConfiguration;

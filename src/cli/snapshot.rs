@@ -25,7 +25,7 @@ pub struct ScheduleArgs {
 }
 
 fn schedule(text: &str) -> anyhow::Result<Schedule> {
-    let schedule = Schedule::parse(text, TimeZone::try_system().unwrap_or(TimeZone::UTC))?;
+    let schedule = Schedule::parse(text.trim(), TimeZone::try_system().unwrap_or(TimeZone::UTC))?;
     anyhow::ensure!(
         schedule.after(Timestamp::now()).is_some(),
         "that time never comes"

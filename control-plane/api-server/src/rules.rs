@@ -63,7 +63,6 @@ mod resources;
 mod role;
 mod role_binding;
 mod runtime_class;
-mod schedule;
 mod secret;
 mod service;
 mod service_account;

@@ -1,10 +1,8 @@
 //! CronJob: makes a Job at each time of a schedule.
 //!
-//! A job's name is made from its scheduled time, so that the same time never makes two. What is due is decided in `due`,
-//! schedules are read and followed in `schedule`.
+//! A job's name is made from its scheduled time, so that the same time never makes two. What is due is decided in `due`.
 
 mod due;
-pub(crate) mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +11,7 @@ use api_client::{
     Change, DeleteOptions, EventType, Informer, ObjectKey, Propagation, is_already_exists,
     is_not_found,
 };
+use api_machinery::{Schedule, go_quote};
 use async_trait::async_trait;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,7 +22,6 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::{Meta, controller_of, is_controlled_by, is_namespace_terminating, resolve};
 use due::{Due, Refusal};
-use schedule::Schedule;
 
 /// Added to each wait, so that the scheduled time has surely come.
 const SKEW: Duration = Duration::from_millis(100);
@@ -202,8 +200,14 @@ impl CronJobController {
                 self.create(cron_job, *at, &schedule).await?;
             }
         }
-        if let Some(next) = decision.next {
-            self.queue.add_after(key.clone(), until(now, next) + SKEW);
+        match decision.next {
+            Some(next) => self.queue.add_after(key.clone(), until(now, next) + SKEW),
+            None => {
+                // Upstream's text for a time that never comes.
+                let why = "time difference between two schedules is less than 1 second";
+                let message = format!("invalid schedule: {} : {why}", spec.schedule);
+                self.event(cron_job, EventType::Warning, "InvalidSchedule", message);
+            }
         }
         Ok(())
     }
@@ -223,7 +227,10 @@ impl CronJobController {
         };
         Schedule::parse(&spec.schedule, zone)
             .inspect_err(|error| {
-                let message = format!("unparseable schedule: \"{}\" : {error}", spec.schedule);
+                let message = format!(
+                    "unparseable schedule: {} : {error}",
+                    go_quote(&spec.schedule)
+                );
                 self.event(cron_job, EventType::Warning, "UnparseableSchedule", message);
             })
             .ok()

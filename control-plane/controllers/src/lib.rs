@@ -37,7 +37,6 @@ mod ttl;
 mod ttl_after_finished;
 mod volumes;
 
-pub use cron_job::schedule::{Schedule, ScheduleError};
 pub use names::{ControllerList, InvalidControllerList};
 pub use options::{
     AddressBlock, AutoscalingOptions, InvalidAddressBlock, Options, SignAccountToken,

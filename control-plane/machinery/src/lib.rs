@@ -5,7 +5,9 @@
 
 mod apply;
 mod columns;
+mod cron;
 mod discovery;
+mod duration;
 mod internal;
 mod intstr;
 mod kind;
@@ -18,6 +20,7 @@ mod openapi;
 mod patch;
 mod protobuf;
 mod quantity;
+mod response;
 pub mod scan;
 mod schema;
 mod selector;
@@ -32,11 +35,13 @@ pub use apply::{
     update_managed_fields,
 };
 pub use columns::ColumnSet;
+pub use cron::{Schedule, ScheduleError, is_time_zone};
 pub use discovery::{
     AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList,
     ApiResourceList, ApiVersions, aggregated_api, aggregated_apis, api_group, api_group_list,
     api_resource_list, api_versions, storage_version_hash,
 };
+pub use duration::{DurationError, parse_duration};
 pub use internal::{as_internal, internal_diff, is_internal_type};
 pub use intstr::{IntOrString, IntOrStringError};
 pub use kind::{
@@ -70,6 +75,7 @@ pub use protobuf::{
     protobuf_metadata, put_protobuf_item_head,
 };
 pub use quantity::{Quantity, QuantityError, QuantityFormat, canonical_quantity};
+pub use response::{ListResponse, ResponseError, decode_response, parse_response};
 pub use schema::{
     DecodeError, Definition, DefinitionForm, DefinitionKind, EmptyField, Field, Form, List, ListId,
     ListType, Map, MapId, MapType, ParsedJson, Reference, References, Referent, Schema,

@@ -1,11 +1,14 @@
 //! Cron jobs.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal};
+use api_machinery::{
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, Schedule, as_internal, is_time_zone,
+};
+use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, not_negative, one_of};
 use super::values::{fill, fill_text, get_mut};
-use super::{Rules, job, pod_dropped, schedule, workload_checks};
+use super::{Rules, job, pod_dropped, workload_checks};
 
 /// Longest name, so that the jobs' names still fit a label.
 const MAX_NAME_LENGTH: usize = 52;
@@ -101,8 +104,8 @@ fn schedule_format(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, erro
         errors.push(FieldError::required(path, ""));
         return;
     }
-    if let Err(error) = schedule::check(text) {
-        errors.push(FieldError::invalid(path, text, error));
+    if let Err(error) = Schedule::parse(text, TimeZone::UTC) {
+        errors.push(FieldError::invalid(path, text, error.to_string()));
     }
     if !text.contains("TZ") {
         return;
@@ -142,7 +145,7 @@ fn time_zone(zone: &str, path: &FieldPath<'_>, errors: &mut Errors) {
             "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         refuse(detail.to_owned());
     }
-    if !schedule::is_time_zone(zone) {
+    if !is_time_zone(zone) {
         refuse(format!("unknown time zone {zone}"));
     }
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use api_machinery::Schedule;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::schedule::Schedule;
 use crate::support::{Meta, owner_reference};
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -56,7 +56,7 @@ fn judge(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
     let deadline = spec
         .starting_deadline_seconds
         .map(SignedDuration::from_secs);
-    if deadline.is_some_and(|deadline| at + deadline < now) {
+    if deadline.is_some_and(|deadline| now.duration_since(at) > deadline) {
         return Due::Refused(Refusal::TooLate(at));
     }
     let active = status.active.unwrap_or_default();
@@ -85,8 +85,10 @@ fn latest_missed(
         .and_then(|s| s.last_schedule_time.as_ref())
         .map(|t| t.0);
     let mut earliest = last.unwrap_or_else(|| cron_job.created());
-    if let Some(seconds) = cron_job.spec.starting_deadline_seconds {
-        earliest = earliest.max(now - SignedDuration::from_secs(seconds));
+    if let Some(seconds) = cron_job.spec.starting_deadline_seconds
+        && let Ok(oldest) = now.checked_sub(SignedDuration::from_secs(seconds))
+    {
+        earliest = earliest.max(oldest);
     }
     let Some(first) = schedule.after(earliest).filter(|at| *at <= now) else {
         return (None, 0);
@@ -97,14 +99,13 @@ fn latest_missed(
     // Not every missed time is visited: a long pause of a frequent schedule would be millions.
     let between = second.duration_since(first).as_secs().max(1);
     let missed = now.duration_since(first).as_secs() / between + 1;
-    let mut latest = first;
-    let mut candidate =
-        schedule.after(first + SignedDuration::from_secs((missed - 3).max(0) * between));
-    while let Some(at) = candidate.filter(|at| *at <= now) {
-        latest = at;
-        candidate = schedule.after(at);
-    }
-    (Some(latest), missed)
+    let come_after = |from: Timestamp| schedule.after(from).filter(|at| *at <= now);
+    // Gaps may be longer than the first one: look further back until a time is found.
+    let skipped = (1..63).map(|doubled| (missed - (1_i64 << doubled)).max(0));
+    let mut starts = skipped.map(|times| first + SignedDuration::from_secs(times * between));
+    let recent = starts.find_map(come_after);
+    let latest = std::iter::successors(recent, |at| come_after(*at)).last();
+    (latest, missed)
 }
 
 fn job_name(cron_job: &CronJob, at: Timestamp) -> String {
@@ -288,6 +289,15 @@ mod tests {
             "2026-01-01T00:10:00Z",
             "start 2026-01-01T00:10:00Z replacing, next 2026-01-01T00:20:00Z",
         );
+    }
+
+    #[test]
+    fn uneven_gaps_and_the_longest_deadline_lose_no_time() {
+        let cron_job = cron_job(json!({"startingDeadlineSeconds": i64::MAX}), None, false);
+        let schedule = Schedule::parse("1,2 0 * * *", TimeZone::UTC).expect("a schedule");
+        let due = decide(&cron_job, &schedule, at("2026-01-09T12:00:00Z")).due;
+        let at = at("2026-01-09T00:02:00Z");
+        assert_eq!(due, Due::Start { at, replace: false });
     }
 
     #[test]

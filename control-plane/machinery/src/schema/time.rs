@@ -7,25 +7,28 @@ use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
 
 const LAYOUT: &str = "2006-01-02T15:04:05Z07:00";
+/// Of `metav1.MicroTime`, which has exactly six digits of a second.
+const MICRO_LAYOUT: &str = "2006-01-02T15:04:05.000000Z07:00";
 
 /// Why a text is no time; the texts are those of Go's parser.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
-    #[error("parsing time {value:?} as \"{LAYOUT}\": cannot parse {rest:?} as \"{element}\"")]
+    #[error("parsing time {value:?} as \"{layout}\": cannot parse {rest:?} as \"{element}\"")]
     Syntax {
         value: String,
+        layout: &'static str,
         rest: String,
         element: &'static str,
     },
     #[error("parsing time {value:?}: {part} out of range")]
     Range { value: String, part: &'static str },
-    #[error("parsing time {value:?} as \"{LAYOUT}\": extra text: {rest:?}")]
+    #[error("parsing time {value:?}: extra text: {rest:?}")]
     Extra { value: String, rest: String },
 }
 
 /// Parses RFC 3339 as strictly as Go does.
 pub fn parse_time(value: &str) -> Result<Timestamp, TimeError> {
-    Parser { value, rest: value }.parse()
+    Parser::new(value, LAYOUT).parse()
 }
 
 /// The form of `metav1.Time`: UTC, whole seconds. `None` if the text has that form already.
@@ -40,8 +43,8 @@ pub(super) fn canonical_seconds(text: &str) -> Result<Option<String>, TimeError>
 
 /// The form of `metav1.MicroTime`: UTC, six digits. `None` if the text has that form already.
 pub(super) fn canonical_micros(text: &str) -> Result<Option<String>, TimeError> {
-    let time = parse_time(text)?;
-    if text.len() == 27 && text.ends_with('Z') {
+    let time = Parser::new(text, MICRO_LAYOUT).parse()?;
+    if text.as_bytes()[19] == b'.' && text.len() == 27 && text.ends_with('Z') {
         return Ok(None);
     }
     let civil = Offset::UTC.to_datetime(time);
@@ -53,9 +56,18 @@ pub(super) fn canonical_micros(text: &str) -> Result<Option<String>, TimeError> 
 struct Parser<'a> {
     value: &'a str,
     rest: &'a str,
+    layout: &'static str,
 }
 
-impl Parser<'_> {
+impl<'a> Parser<'a> {
+    fn new(value: &'a str, layout: &'static str) -> Self {
+        Self {
+            value,
+            rest: value,
+            layout,
+        }
+    }
+
     fn parse(mut self) -> Result<Timestamp, TimeError> {
         let year = self.number(4, "2006")?;
         self.literal('-', "-")?;
@@ -68,7 +80,10 @@ impl Parser<'_> {
         let minute = self.ranged(2, "04", 0..=59, "minute")?;
         self.literal(':', ":")?;
         let second = self.ranged(2, "05", 0..=59, "second")?;
-        let nanos = self.fraction();
+        let nanos = match self.layout {
+            MICRO_LAYOUT => self.micros()? * 1000,
+            _ => self.fraction(),
+        };
         let offset = self.offset()?;
         if !self.rest.is_empty() {
             return Err(TimeError::Extra {
@@ -93,6 +108,7 @@ impl Parser<'_> {
     fn syntax(&self, element: &'static str) -> TimeError {
         TimeError::Syntax {
             value: self.value.into(),
+            layout: self.layout,
             rest: self.rest.into(),
             element,
         }
@@ -135,9 +151,18 @@ impl Parser<'_> {
         }
     }
 
+    fn micros(&mut self) -> Result<i32, TimeError> {
+        let before = self.rest;
+        self.rest = before.strip_prefix(['.', ',']).unwrap_or_default();
+        self.number(6, ".000000").map_err(|_| {
+            self.rest = before;
+            self.syntax(".000000")
+        })
+    }
+
     /// An optional fraction of a second in nanoseconds; further digits are cut off.
     fn fraction(&mut self) -> i32 {
-        let Some(after) = self.rest.strip_prefix('.') else {
+        let Some(after) = self.rest.strip_prefix(['.', ',']) else {
             return 0;
         };
         let digits = after.bytes().take_while(u8::is_ascii_digit).count();
@@ -187,25 +212,34 @@ mod tests {
 
     #[test]
     fn normalises_to_utc() {
-        for (text, seconds, micros) in [
-            (
-                "2026-01-02T03:04:05Z",
-                None,
-                Some("2026-01-02T03:04:05.000000Z"),
-            ),
+        for (text, seconds) in [
+            ("2026-01-02T03:04:05Z", None),
             (
                 "2026-01-02T03:04:05.123456789+01:30",
                 Some("2026-01-02T01:34:05Z"),
-                Some("2026-01-02T01:34:05.123456Z"),
             ),
-            (
-                "2026-01-02T03:04:05.123456Z",
-                Some("2026-01-02T03:04:05Z"),
-                None,
-            ),
+            ("2026-01-02T03:04:05,5Z", Some("2026-01-02T03:04:05Z")),
         ] {
             assert_eq!(canonical_seconds(text), Ok(seconds.map(str::to_owned)));
-            assert_eq!(canonical_micros(text), Ok(micros.map(str::to_owned)));
+        }
+    }
+
+    #[test]
+    fn a_micro_time_has_six_digits() {
+        for (end, expect) in [
+            (".123456Z", "as it is"),
+            (",123456Z", "2026-01-02T03:04:05.123456Z"),
+            (".123456+01:30", "2026-01-02T01:34:05.123456Z"),
+            ("Z", r#".000000Z07:00": cannot parse "Z" as ".000000""#),
+            (".123Z", r#"cannot parse ".123Z" as ".000000""#),
+            (".123456789Z", r#"cannot parse "789Z" as "Z07:00""#),
+            (".123456Zx", r#"Zx": extra text: "x""#),
+        ] {
+            let read = match canonical_micros(&format!("2026-01-02T03:04:05{end}")) {
+                Ok(changed) => changed.unwrap_or("as it is".into()),
+                Err(error) => error.to_string(),
+            };
+            assert!(read.ends_with(expect), "{read}");
         }
     }
 

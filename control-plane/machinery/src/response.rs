@@ -1,0 +1,175 @@
+//! JSON that other servers respond with: webhooks, aggregated APIs, metrics APIs, nodes.
+//!
+//! It has the limits of a request, since the whole control plane shares one process. As in Go, `null` stands for a value that
+//! is not set: types that are decoded here give their fields defaults.
+
+use std::fmt;
+
+use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::nesting::MAX_VALUES;
+use crate::schema::{SyntaxError, parse_json};
+
+/// Why a response cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ResponseError {
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
+    #[error(transparent)]
+    Shape(#[from] serde_json::Error),
+    #[error("the response is not a JSON object")]
+    NoObject,
+}
+
+/// Parses one JSON object, and leaves out every `null` in it.
+///
+/// # Errors
+/// For anything else, and for more values than a request may hold.
+pub fn parse_response(json: &[u8]) -> Result<Value, ResponseError> {
+    let mut value = parse_json(json)?.value;
+    if !value.is_object() {
+        return Err(ResponseError::NoObject);
+    }
+    drop_nulls(&mut value);
+    Ok(value)
+}
+
+/// [`parse_response`] into a type.
+///
+/// # Errors
+/// Also where the object does not fit the type.
+pub fn decode_response<T: DeserializeOwned>(json: &[u8]) -> Result<T, ResponseError> {
+    Ok(serde_json::from_value(parse_response(json)?)?)
+}
+
+fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Array(items) => {
+            items.retain(|item| !item.is_null());
+            items.iter_mut().for_each(drop_nulls);
+        }
+        Value::Object(members) => {
+            members.retain(|_, member| !member.is_null());
+            members.values_mut().for_each(drop_nulls);
+        }
+        _ => {}
+    }
+}
+
+/// A list whose items are not parsed yet: together they may hold more values than one document.
+#[derive(Debug)]
+pub struct ListResponse<'a> {
+    pub api_version: String,
+    pub kind: String,
+    pub resource_version: String,
+    /// Empty on the last page.
+    pub continue_token: String,
+    pub items: Vec<&'a [u8]>,
+}
+
+impl<'a> ListResponse<'a> {
+    /// # Errors
+    /// For what is no list, and for more items than a request may hold values.
+    pub fn parse(json: &'a [u8]) -> Result<Self, ResponseError> {
+        if !json.trim_ascii_start().starts_with(b"{") {
+            return Err(ResponseError::NoObject);
+        }
+        let list: List<'a> = serde_json::from_slice(json)?;
+        let metadata = list.metadata.unwrap_or_default();
+        Ok(Self {
+            api_version: list.api_version.unwrap_or_default(),
+            kind: list.kind.unwrap_or_default(),
+            resource_version: metadata.resource_version.unwrap_or_default(),
+            continue_token: metadata.r#continue.unwrap_or_default(),
+            items: list.items.unwrap_or_default().0,
+        })
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct List<'a> {
+    api_version: Option<String>,
+    kind: Option<String>,
+    metadata: Option<ListMetadata>,
+    #[serde(borrow)]
+    items: Option<Items<'a>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListMetadata {
+    resource_version: Option<String>,
+    r#continue: Option<String>,
+}
+
+#[derive(Default)]
+struct Items<'a>(Vec<&'a [u8]>);
+
+impl<'de: 'a, 'a> Deserialize<'de> for Items<'a> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self::default())
+    }
+}
+
+impl<'de: 'a, 'a> Visitor<'de> for Items<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut access: A) -> Result<Self, A::Error> {
+        while let Some(item) = access.next_element::<Option<&'de RawValue>>()? {
+            if self.0.len() == MAX_VALUES {
+                let text = format!("exceeded max number of items, {MAX_VALUES}");
+                return Err(A::Error::custom(text));
+            }
+            self.0.extend(item.map(|item| item.get().as_bytes()));
+        }
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn null_is_a_value_that_is_not_set() {
+        let json = br#"{"a": null, "b": [null, {"c": null, "d": 0}]}"#;
+        assert_eq!(
+            parse_response(json).expect("JSON"),
+            json!({"b": [{"d": 0}]})
+        );
+        for list in [
+            "{}",
+            r#"{"kind": null, "metadata": null, "items": null}"#,
+            r#" {"metadata": {"continue": null}, "items": [null]}"#,
+        ] {
+            let list = ListResponse::parse(list.as_bytes()).expect(list);
+            assert!(list.items.is_empty() && list.continue_token.is_empty());
+        }
+        assert!(ListResponse::parse(b"[]").is_err() && parse_response(b"[]").is_err());
+    }
+
+    #[test]
+    fn each_item_has_the_limit_of_a_request_and_so_has_their_number() {
+        let values = |count| format!("[{}0]", "0,".repeat(count));
+        let item = format!(r#"{{"x": {}}}"#, values(MAX_VALUES / 2));
+        let list = format!(r#"{{"items": [{item}, {item}]}}"#);
+        assert!(parse_response(list.as_bytes()).is_err());
+        let items = ListResponse::parse(list.as_bytes()).expect("a list").items;
+        assert_eq!(items, [item.as_bytes(); 2]);
+        assert!(parse_response(items[0]).is_ok());
+
+        let many = format!(r#"{{"items": {}}}"#, values(MAX_VALUES));
+        let error = ListResponse::parse(many.as_bytes()).expect_err("too many");
+        assert!(error.to_string().starts_with("exceeded max number"));
+    }
+}
