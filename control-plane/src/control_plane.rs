@@ -367,6 +367,7 @@ pub(crate) fn options(
     let key_pem = key_pem.map_err(|source| ControlPlaneError::Read { path, source })?;
     Ok(Options {
         controllers: config.controllers.clone(),
+        health: config.health.clone(),
         autoscaling: config.autoscaling.clone(),
         cluster_cidrs: vec![cluster_cidr],
         root_ca_pem: pki.ca_pem(),

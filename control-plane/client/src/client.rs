@@ -1,5 +1,6 @@
 //! Typed calls over a [`Backend`]: the verbs of the API for any `k8s-openapi` type.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use api_machinery::Status;
@@ -36,6 +37,11 @@ pub enum Patch {
     Json(Value),
     Merge(Value),
     Strategic(Value),
+    /// Server-side apply, which takes fields over from other managers.
+    Apply {
+        manager: &'static str,
+        object: Value,
+    },
 }
 
 /// What becomes of the dependents of a deleted object.
@@ -156,12 +162,16 @@ impl Client {
         subresource: &str,
         patch: &Patch,
     ) -> Result<K, Status> {
+        let mut path = path::<K>(namespace, name, subresource);
         let (content_type, body) = match patch {
             Patch::Json(body) => ("application/json-patch+json", body),
             Patch::Merge(body) => ("application/merge-patch+json", body),
             Patch::Strategic(body) => ("application/strategic-merge-patch+json", body),
+            Patch::Apply { manager, object } => {
+                path.push_str(&format!("?fieldManager={manager}&force=true"));
+                ("application/apply-patch+yaml", object)
+            }
         };
-        let path = path::<K>(namespace, name, subresource);
         decode::<K>(
             &self
                 .raw(Verb::Patch, path, content_type, body.to_string().into())
@@ -295,10 +305,23 @@ fn path<K: Kind>(namespace: Option<&str>, name: &str, subresource: &str) -> Stri
     for part in [K::URL_PATH_SEGMENT, name, subresource] {
         if !part.is_empty() {
             path.push('/');
-            path.push_str(part);
+            path.push_str(&escape(part));
         }
     }
     path
+}
+
+/// A text as one segment of a path or one value of a query. Names of some kinds may hold `?`, `#` and spaces.
+pub fn escape(text: &str) -> Cow<'_, str> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~:".contains(&byte);
+    if text.bytes().all(is_plain) {
+        return text.into();
+    }
+    let escaped = text.bytes().map(|byte| match is_plain(byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    });
+    Cow::Owned(escaped.collect())
 }
 
 #[cfg(test)]
@@ -316,5 +339,6 @@ mod tests {
             path::<Deployment>(None, "", ""),
             "/apis/apps/v1/deployments"
         );
+        assert_eq!(path::<Pod>(None, "a:b c?", ""), "/api/v1/pods/a:b%20c%3F");
     }
 }

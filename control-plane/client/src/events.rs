@@ -99,6 +99,27 @@ impl EventRecorder {
         reason: &str,
         message: impl Into<String>,
     ) {
+        let meta = object.metadata();
+        let regarding = ObjectReference {
+            api_version: Some(K::API_VERSION.into()),
+            kind: Some(K::KIND.into()),
+            namespace: meta.namespace.clone(),
+            name: meta.name.clone(),
+            uid: meta.uid.clone(),
+            resource_version: meta.resource_version.clone(),
+            field_path: None,
+        };
+        self.record_about(regarding, event_type, reason, message);
+    }
+
+    /// As [`record`](Self::record), for an object of any kind.
+    pub fn record_about(
+        &self,
+        regarding: ObjectReference,
+        event_type: EventType,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
         let Ok(place) = self.sender.try_reserve() else {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
             if dropped % QUEUE_LIMIT == 1 {
@@ -110,21 +131,11 @@ impl EventRecorder {
             }
             return;
         };
-        let meta = object.metadata();
-        let regarding = ObjectReference {
-            api_version: Some(K::API_VERSION.into()),
-            kind: Some(K::KIND.into()),
-            namespace: meta.namespace.clone(),
-            name: meta.name.clone(),
-            uid: meta.uid.clone(),
-            resource_version: meta.resource_version.clone(),
-            field_path: None,
-        };
         let identity = Identity {
-            uid: meta.uid.clone().unwrap_or_default(),
-            kind: K::KIND.into(),
-            namespace: meta.namespace.clone().unwrap_or_default(),
-            name: meta.name.clone().unwrap_or_default(),
+            uid: regarding.uid.clone().unwrap_or_default(),
+            kind: regarding.kind.clone().unwrap_or_default(),
+            namespace: regarding.namespace.clone().unwrap_or_default(),
+            name: regarding.name.clone().unwrap_or_default(),
             event_type,
             reason: reason.into(),
             message: message.into(),

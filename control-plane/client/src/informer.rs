@@ -3,19 +3,27 @@
 //! A reader sees a state that was true a moment ago; whoever must not act on stale state writes with a
 //! resourceVersion or uid precondition, as with client-go. Objects have no `managedFields` here, as in upstream's controllers:
 //! an update without them keeps those that are stored.
+//!
+//! A watch that ends is restarted, and an event handler that panics stops no other; both show in [`Informers::health`].
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use api_machinery::scan;
+use api_machinery::{Status, scan};
 use futures::StreamExt;
+use health::{Check, Health};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Backend, RawEvent};
 use crate::client::Kind;
+use crate::panics::Panics;
 use crate::read::read;
+
+const FIX: &str = "it is retried automatically; if this lasts, report the bug with the log";
 
 /// Namespace (empty for cluster-scoped kinds) and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,6 +103,7 @@ struct Shared<K> {
     state: RwLock<State<K>>,
     callbacks: RwLock<Vec<Callback<K>>>,
     synced: watch::Sender<bool>,
+    panics: Arc<Panics>,
 }
 
 /// The local copy of one resource. Cheap to clone.
@@ -110,7 +119,7 @@ impl<K> Clone for Informer<K> {
 const BY_OWNER: &str = "owner";
 
 impl<K: Kind> Informer<K> {
-    fn new() -> Self {
+    fn new(panics: Arc<Panics>) -> Self {
         let owners: IndexFunction<K> = |o| {
             o.metadata()
                 .owner_references
@@ -133,6 +142,7 @@ impl<K: Kind> Informer<K> {
             }),
             callbacks: RwLock::new(Vec::new()),
             synced: watch::Sender::new(false),
+            panics,
         }))
     }
 
@@ -198,17 +208,14 @@ impl<K: Kind> Informer<K> {
     pub fn on_change(&self, callback: impl Fn(&Change<K>) + Send + Sync + 'static) {
         // Under the callbacks' lock no change is delivered, so none is missed between the replay and the registration.
         let mut callbacks = self.0.callbacks.write();
-        for object in self.list() {
-            callback(&Change::Applied {
-                old: None,
-                new: object,
-            });
+        for new in self.list() {
+            let change = Change::Applied { old: None, new };
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| callback(&change))) {
+                let key = ObjectKey::of(change.object().as_ref());
+                self.0.panics.record::<()>(K::KIND, &key, Err(panic));
+            }
         }
         callbacks.push(Arc::new(callback));
-    }
-
-    pub fn has_synced(&self) -> bool {
-        *self.0.synced.borrow()
     }
 
     /// Waits until everything that existed at the start is here.
@@ -227,8 +234,7 @@ impl<K: Kind> Informer<K> {
             state.reindex(&key, old.as_deref(), Some(&new));
             old
         };
-        let change = Change::Applied { old, new };
-        callbacks.iter().for_each(|callback| callback(&change));
+        self.notify(&callbacks, &key, &Change::Applied { old, new });
     }
 
     fn remove(&self, key: &ObjectKey) {
@@ -241,21 +247,33 @@ impl<K: Kind> Informer<K> {
             state.reindex(key, Some(&old), None);
             old
         };
-        let change = Change::Deleted(old);
-        callbacks.iter().for_each(|callback| callback(&change));
+        self.notify(&callbacks, key, &Change::Deleted(old));
+        self.0.panics.forget(K::KIND, key);
     }
 
-    async fn run(self, backend: Arc<dyn Backend>, only: Option<&'static str>) {
+    fn notify(&self, callbacks: &[Callback<K>], key: &ObjectKey, change: &Change<K>) {
+        let mut outcome = Ok(());
+        for callback in callbacks {
+            outcome = outcome.and(catch_unwind(AssertUnwindSafe(|| callback(change))));
+        }
+        self.0.panics.record(K::KIND, key, outcome);
+    }
+
+    /// Runs until it is aborted.
+    async fn run(self, backend: Arc<dyn Backend>, only: Option<&'static str>, check: Check) {
         let _end = Silence(self.clone());
-        let mut stream = match backend.watch(K::GROUP, K::URL_PATH_SEGMENT) {
-            Ok(stream) => stream,
-            Err(status) => {
-                tracing::error!(kind = K::KIND, %status, "informer cannot start");
-                return;
-            }
-        };
+        let watch = || self.clone().watch(backend.clone(), only);
+        check.supervise(CancellationToken::new(), watch).await;
+    }
+
+    async fn watch(
+        self,
+        backend: Arc<dyn Backend>,
+        only: Option<&'static str>,
+    ) -> Result<(), Status> {
+        let mut stream = backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?;
         // Keys that a restarted stream has not confirmed yet.
-        let mut unconfirmed = BTreeSet::new();
+        let mut unconfirmed: BTreeSet<_> = self.0.state.read().objects.keys().cloned().collect();
         while let Some(event) = stream.next().await {
             match event {
                 RawEvent::Applied { json } | RawEvent::Deleted { json }
@@ -280,6 +298,7 @@ impl<K: Kind> Informer<K> {
                 }
             }
         }
+        Err(Status::service_unavailable("the informer's watch ended"))
     }
 }
 
@@ -333,16 +352,26 @@ pub struct Informers {
     started: Arc<Mutex<HashMap<Subject, Arc<dyn Any + Send + Sync>>>>,
     synced: Arc<Mutex<Vec<watch::Receiver<bool>>>>,
     tasks: Arc<Mutex<tokio::task::JoinSet<()>>>,
+    health: Health,
+    panics: Arc<Panics>,
 }
 
 impl Informers {
     pub fn new(backend: Arc<dyn Backend>) -> Self {
+        let health = Health::default();
         Self {
+            panics: Arc::new(Panics::new(health.check("event handler", FIX))),
+            health,
             backend,
             started: Arc::default(),
             synced: Arc::default(),
             tasks: Arc::default(),
         }
+    }
+
+    /// What is wrong with the informers, by kind.
+    pub fn health(&self) -> &Health {
+        &self.health
     }
 
     pub fn get<K: Kind>(&self) -> Informer<K> {
@@ -357,11 +386,12 @@ impl Informers {
     fn start<K: Kind>(&self, only: Option<&'static str>) -> Informer<K> {
         let mut started = self.started.lock();
         let informer = started.entry((TypeId::of::<K>(), only)).or_insert_with(|| {
-            let informer = Informer::<K>::new();
+            let informer = Informer::<K>::new(self.panics.clone());
+            let check = self.health.check(K::KIND, FIX);
             self.synced.lock().push(informer.0.synced.subscribe());
             self.tasks
                 .lock()
-                .spawn(informer.clone().run(self.backend.clone(), only));
+                .spawn(informer.clone().run(self.backend.clone(), only, check));
             Arc::new(informer)
         });
         informer
@@ -387,7 +417,6 @@ impl Informers {
 
 #[cfg(test)]
 mod tests {
-    use api_machinery::Status;
     use async_trait::async_trait;
     use bytes::Bytes;
     use k8s_openapi::api::core::v1::Node;

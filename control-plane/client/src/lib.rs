@@ -10,6 +10,7 @@ mod backend;
 mod client;
 mod events;
 mod informer;
+mod panics;
 mod queue;
 mod read;
 pub mod storage;
@@ -17,9 +18,10 @@ pub mod terms;
 
 pub use backend::{Backend, Call, RawEvent, User, Verb, WatchStream};
 pub use client::{
-    Client, DeleteOptions, Kind, Patch, Propagation, is_already_exists, is_conflict, is_invalid,
-    is_not_found,
+    Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict,
+    is_invalid, is_not_found,
 };
 pub use events::{EventRecorder, EventType};
 pub use informer::{Change, Informer, Informers, ObjectKey};
+pub use panics::Panics;
 pub use queue::WorkQueue;

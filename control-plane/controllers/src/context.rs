@@ -2,12 +2,13 @@
 //!
 //! A controller gets nothing else, so all it can depend on is the state of the cluster.
 
-use std::future::Future;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Client, EventRecorder, Informer, Informers, Kind, ObjectKey, WorkQueue};
 use async_trait::async_trait;
+use health::Health;
 use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -36,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) recorder: EventRecorder,
     pub(crate) clock: Clock,
     pub(crate) options: Arc<Options>,
+    /// Of all controllers and their tasks.
+    pub(crate) health: Health,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
 }
@@ -49,12 +52,19 @@ impl Context {
         self.informers.get::<K>()
     }
 
-    /// Runs `task` beside the workers; it ends at shutdown.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let shutdown = self.shutdown.clone();
-        self.tasks.spawn(async move {
-            tokio::select! { () = shutdown.cancelled() => {}, () = task => {} }
-        });
+    /// Runs what `start` makes beside the workers until shutdown, and again whenever it ends or panics.
+    pub(crate) fn keep_running<F, E>(
+        &self,
+        name: &'static str,
+        start: impl FnMut() -> F + Send + 'static,
+    ) where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + Send + 'static,
+    {
+        let check = self.health.check(name, "it is restarted automatically");
+        let supervised = check.supervise(self.shutdown.clone(), start);
+        self.tasks
+            .spawn(self.shutdown.clone().run_until_cancelled_owned(supervised));
     }
 }
 

@@ -14,12 +14,10 @@ use api_machinery::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::Deserialize;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
-use crate::resources::{ApiResource, Discovered, discover};
+use crate::resources::{self, ApiResource, Discovered, Metadata, discover};
 use crate::support::Meta;
 use conditions::updated_conditions;
 
@@ -27,6 +25,8 @@ const FINALIZER: &str = "kubernetes";
 /// Between two looks at content that is not gone yet.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
+/// Objects of one resource that are looked at in one pass.
+const LIST_LIMIT: usize = 10_000;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let namespaces = context.informer::<Namespace>();
@@ -182,10 +182,7 @@ impl NamespaceController {
                 if !left.is_empty() {
                     findings.remaining.insert(resource.name(), left.len());
                 }
-                for finalizer in left
-                    .iter()
-                    .flat_map(|item| item.finalizers.iter().flatten())
-                {
+                for finalizer in left.iter().flat_map(|item| &item.finalizers) {
                     *findings.finalizers.entry(finalizer.clone()).or_default() += 1;
                 }
             }
@@ -228,28 +225,13 @@ impl NamespaceController {
     }
 }
 
-#[derive(Deserialize)]
-struct List {
-    items: Vec<Item>,
-}
-
-#[derive(Deserialize)]
-struct Item {
-    metadata: ObjectMeta,
-}
-
 async fn list(
     client: &Client,
     namespace: &str,
     resource: &ApiResource,
-) -> Result<Vec<ObjectMeta>, Status> {
+) -> Result<Vec<Metadata>, Status> {
     let path = resource.path(Some(namespace), "");
-    let body = client
-        .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
-        .await?;
-    let list: List = serde_json::from_slice(&body)
-        .map_err(|error| Status::internal_error(format!("{path}: {error}")))?;
-    Ok(list.items.into_iter().map(|item| item.metadata).collect())
+    resources::list(client, format!("{path}?limit={LIST_LIMIT}")).await
 }
 
 /// In the background: the dependents are in the namespace too and go on their own.
@@ -257,7 +239,7 @@ async fn delete_all(
     client: &Client,
     namespace: &str,
     resource: &ApiResource,
-    items: &[ObjectMeta],
+    items: &[Metadata],
 ) -> Result<(), Status> {
     let body = || {
         Bytes::from_static(
@@ -275,7 +257,7 @@ async fn delete_all(
         .iter()
         .filter(|item| item.deletion_timestamp.is_none())
     {
-        let path = resource.path(Some(namespace), item.name.as_deref().unwrap_or_default());
+        let path = resource.path(Some(namespace), &item.name);
         match client
             .raw(Verb::Delete, path, "application/json", body())
             .await

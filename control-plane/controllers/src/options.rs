@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::Health;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 
 use crate::names::ControllerList;
@@ -122,12 +123,15 @@ pub struct Options {
     /// Finished pods that are kept before the oldest are removed.
     pub terminated_pod_gc_threshold: usize,
     pub autoscaling: AutoscalingOptions,
+    /// Gets the check `controllers`, which fails while one of them is down.
+    pub health: Health,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
             controllers: ControllerList::default(),
+            health: Health::default(),
             cluster_cidrs: Vec::new(),
             node_cidr_mask_ipv4: 24,
             node_cidr_mask_ipv6: 64,

@@ -1,10 +1,50 @@
-//! Which resources the API serves, read from its own discovery: for controllers that handle every kind alike.
+//! Which resources the API serves, read from its own discovery, and their objects' metadata: for controllers that handle every
+//! kind alike. Any of these responses may come from an aggregated API.
 
-use api_client::{Client, Verb};
-use api_machinery::Status;
+use api_client::{Client, Verb, escape};
+use api_machinery::{ListResponse, Status, decode_response, scan};
 use bytes::Bytes;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+/// What decides about the deletion of an object of any kind.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Metadata {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) resource_version: String,
+    pub(crate) deletion_timestamp: Option<IgnoredAny>,
+    pub(crate) finalizers: Vec<String>,
+    pub(crate) owner_references: Vec<OwnerReference>,
+}
+
+impl Metadata {
+    /// The rest of the object is not parsed.
+    pub(crate) fn of(object: &[u8]) -> Result<Self, Status> {
+        let without = scan::take_managed_fields(object);
+        let object = without.as_ref().map_or(object, |(_, rest)| rest);
+        let metadata = scan::find(object, &["metadata"]).unwrap_or_default();
+        decode_response(metadata)
+            .map_err(|error| Status::internal_error(format!("metadata: {error}")))
+    }
+
+    pub(crate) fn has_finalizer(&self, finalizer: &str) -> bool {
+        self.finalizers.iter().any(|f| f == finalizer)
+    }
+}
+
+/// The objects on one page of a list.
+pub(crate) async fn list(client: &Client, path: String) -> Result<Vec<Metadata>, Status> {
+    let body = client
+        .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
+        .await?;
+    let list = ListResponse::parse(&body);
+    let list = list.map_err(|error| Status::internal_error(format!("{path}: {error}")))?;
+    list.items.into_iter().map(Metadata::of).collect()
+}
 
 /// One resource in its preferred version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,7 +96,7 @@ impl ApiResource {
         path.push_str(&self.plural);
         if !name.is_empty() {
             path.push('/');
-            path.push_str(name);
+            path.push_str(&escape(name));
         }
         path
     }
@@ -67,6 +107,17 @@ impl ApiResource {
 pub(crate) struct Discovered {
     pub(crate) resources: Vec<ApiResource>,
     pub(crate) failed_groups: Vec<(String, Status)>,
+}
+
+impl Discovered {
+    /// Whether a version of the group could not be asked.
+    pub(crate) fn has_failed(&self, group: &str) -> bool {
+        let mut failed = self
+            .failed_groups
+            .iter()
+            .filter_map(|(name, _)| name.split_once('/'));
+        failed.any(|(failed, _)| failed == group)
+    }
 }
 
 #[derive(Deserialize)]
@@ -104,15 +155,16 @@ struct GroupVersion {
 
 #[derive(Deserialize)]
 struct Resources {
+    #[serde(default)]
     resources: Vec<Resource>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Resource {
     name: String,
     kind: String,
     namespaced: bool,
-    #[serde(default)]
     verbs: Vec<String>,
 }
 
@@ -134,7 +186,7 @@ pub(crate) async fn discover_group(client: &Client, group: &str) -> Result<Disco
     let versions = match group {
         "" => read::<Versions>(client, "/api".into()).await?.versions,
         group => {
-            let group: Group = read(client, format!("/apis/{group}")).await?;
+            let group: Group = read(client, format!("/apis/{}", escape(group))).await?;
             group.by_preference()
         }
     };
@@ -197,8 +249,7 @@ async fn read<T: DeserializeOwned>(client: &Client, path: String) -> Result<T, S
     let body = client
         .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
         .await?;
-    serde_json::from_slice(&body)
-        .map_err(|error| Status::internal_error(format!("{path}: {error}")))
+    decode_response(&body).map_err(|error| Status::internal_error(format!("{path}: {error}")))
 }
 
 #[cfg(test)]

@@ -1,20 +1,25 @@
 //! Starts every row of the table and stops them all: the one place where controllers meet queues and tasks.
 //!
-//! It knows no controller's rules. A panic in one reconciliation is contained: the key is tried again later.
+//! It knows no controller's rules. After a panic in one reconciliation the key is tried again; a controller or a task of its
+//! that ends is restarted. Both happen with backoff, and fail the health check `controllers` meanwhile.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use api_client::{Backend, Client, EventRecorder, Informers, ObjectKey, User};
+use api_client::{Backend, Client, EventRecorder, Informers, ObjectKey, Panics, User};
 use bytes::Bytes;
 use futures::FutureExt;
+use health::{Check, Health};
 use k8s_openapi::jiff::Timestamp;
+use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::context::{Context, Controller, Queue};
 use crate::options::Options;
 use crate::table::{ROWS, Row};
+
+const FIX: &str = "it is retried automatically; if this lasts, correct or delete the object that it names, and report the bug with the log";
 
 /// Runs all controllers until `shutdown` is cancelled, and returns when every one of them has stopped.
 ///
@@ -27,10 +32,23 @@ pub async fn run_all(
     fence: Option<Bytes>,
     shutdown: CancellationToken,
 ) {
+    run(ROWS, backend, informers, options, fence, shutdown).await;
+}
+
+async fn run(
+    rows: &'static [Row],
+    backend: Arc<dyn Backend>,
+    informers: Informers,
+    options: Options,
+    fence: Option<Bytes>,
+    shutdown: CancellationToken,
+) {
     let options = Arc::new(options);
     let tasks = TaskTracker::new();
-    let mut started = Vec::with_capacity(ROWS.len());
-    for row in ROWS.iter().filter(|row| options.controllers.runs(row.name)) {
+    // The parts report here. What they reported ends with the term.
+    let parts = Health::default();
+    let panics = Arc::new(Panics::new(parts.check("reconcile", FIX)));
+    for row in rows.iter().filter(|row| options.controllers.runs(row.name)) {
         let user = if row.identity.contains(':') {
             User::component(row.identity)
         } else {
@@ -43,68 +61,105 @@ pub async fn run_all(
             informers: informers.clone(),
             clock: Arc::new(Timestamp::now),
             options: options.clone(),
+            health: parts.clone(),
             tasks: tasks.clone(),
             shutdown: shutdown.clone(),
         };
-        let queue = Queue::new();
-        let controller = (row.start)(&context, &queue);
-        started.push((row, queue, controller));
+        let (check, panics) = (parts.check(row.name, FIX), panics.clone());
+        let start = move || run_controller(row, context.clone(), panics.clone());
+        tasks.spawn(check.supervise(shutdown.clone(), start));
     }
-    tokio::select! {
-        () = informers.wait_synced() => {}
-        () = shutdown.cancelled() => {}
-    }
-    for (row, queue, controller) in &started {
-        for _ in 0..row.workers {
-            tasks.spawn(work(
-                row,
-                queue.clone(),
-                controller.clone(),
-                shutdown.clone(),
-            ));
-        }
-    }
-    tracing::info!(controllers = started.len(), "controllers started");
-    shutdown.cancelled().await;
-    started.iter().for_each(|(_, queue, _)| queue.close());
+    tracing::info!("controllers started");
+    let check = options.health.check("controllers", FIX);
+    let reporting = report(&check, &parts, informers.health());
+    shutdown.run_until_cancelled(reporting).await;
     tasks.close();
     tasks.wait().await;
+    check.pass();
     tracing::info!("controllers stopped");
+}
+
+/// Shows the problems of all controllers and informers in one check.
+async fn report(check: &Check, controllers: &Health, informers: &Health) {
+    loop {
+        let (own, shared) = (controllers.problems(), informers.problems());
+        let all = own.iter().chain(&shared);
+        let causes: Vec<_> = all.map(|p| format!("{}: {}", p.check, p.cause)).collect();
+        match causes.is_empty() {
+            true => check.pass(),
+            false => check.fail(causes.join("; ")),
+        }
+        tokio::select! {
+            () = controllers.changed_from(&own) => {}
+            () = informers.changed_from(&shared) => {}
+        }
+    }
+}
+
+/// Runs one controller until shutdown, or until one of its workers ends.
+async fn run_controller(
+    row: &'static Row,
+    context: Context,
+    panics: Arc<Panics>,
+) -> Result<(), JoinError> {
+    // The controller's own tasks end with this run of it.
+    let shutdown = context.shutdown.child_token();
+    let _ends_tasks = shutdown.clone().drop_guard();
+    let context = Context {
+        shutdown,
+        ..context
+    };
+    let queue = Queue::new();
+    let controller = (row.start)(&context, &queue);
+    let mut workers = JoinSet::new();
+    let working = async {
+        context.informers.wait_synced().await;
+        for _ in 0..row.workers {
+            workers.spawn(work(row, queue.clone(), controller.clone(), panics.clone()));
+        }
+        workers.join_next().await
+    };
+    let ended = context.shutdown.run_until_cancelled(working).await;
+    // What is under way is dropped: the next run looks at every key again.
+    workers.shutdown().await;
+    ended.flatten().unwrap_or(Ok(()))
 }
 
 async fn work(
     row: &'static Row,
     queue: Queue,
     controller: Arc<dyn Controller>,
-    shutdown: CancellationToken,
+    panics: Arc<Panics>,
 ) {
     while let Some(key) = queue.next().await {
-        tokio::select! {
-            () = reconcile(row, &queue, controller.as_ref(), &key) => {}
-            // What is under way is dropped: the next term looks at every key again.
-            () = shutdown.cancelled() => return,
+        match reconcile(row, controller.as_ref(), &panics, &key).await {
+            true => queue.forget(&key),
+            false => queue.retry(key.clone()),
         }
         queue.done(&key);
     }
 }
 
-async fn reconcile(row: &Row, queue: &Queue, controller: &dyn Controller, key: &ObjectKey) {
-    match AssertUnwindSafe(controller.reconcile(key))
-        .catch_unwind()
-        .await
-    {
-        Ok(Ok(())) => queue.forget(key),
-        Ok(Err(error)) => {
-            if error.is_routine() {
-                tracing::debug!(controller = row.name, %key, %error, "trying again");
-            } else {
-                tracing::warn!(controller = row.name, %key, %error, "reconciliation failed; trying again");
-            }
-            queue.retry(key.clone());
+/// Whether it succeeded.
+async fn reconcile(
+    row: &Row,
+    controller: &dyn Controller,
+    panics: &Panics,
+    key: &ObjectKey,
+) -> bool {
+    let outcome = AssertUnwindSafe(controller.reconcile(key)).catch_unwind();
+    match panics.record(row.name, key, outcome.await) {
+        Some(Ok(())) => return true,
+        Some(Err(error)) if error.is_routine() => {
+            tracing::debug!(controller = row.name, %key, %error, "trying again");
         }
-        Err(_) => {
-            tracing::error!(controller = row.name, %key, "reconciliation panicked; trying again");
-            queue.retry(key.clone());
+        Some(Err(error)) => {
+            tracing::warn!(controller = row.name, %key, %error, "reconciliation failed; trying again");
         }
+        None => {}
     }
+    false
 }
+
+#[cfg(test)]
+mod tests;

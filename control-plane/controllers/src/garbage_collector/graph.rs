@@ -1,31 +1,18 @@
 //! Who owns whom, as far as the watched resources tell. Pure: changes in, uids to look at out.
 //!
-//! An owner that was only heard of from a dependent is in the graph as an unobserved node until it is seen or found not
-//! to exist.
+//! An owner reference means an object only if group, kind, name, namespace and uid all agree. What is learned from a wrong
+//! reference never counts for another one with the same uid.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::{FOREGROUND, ORPHAN};
+use crate::resources::Metadata;
 
-/// What the graph needs of an object's metadata. Every write of every kind is read for it.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct Metadata {
-    pub(super) namespace: String,
-    pub(super) name: String,
-    pub(super) uid: String,
-    deletion_timestamp: Option<IgnoredAny>,
-    finalizers: Option<Vec<String>>,
-    owner_references: Option<Vec<OwnerReference>>,
-}
-
-/// Which object a node stands for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One object, or where an owner reference says that it is.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Identity {
     pub(super) group: String,
     pub(super) kind: String,
@@ -37,18 +24,28 @@ pub(super) struct Identity {
 impl Identity {
     /// The owner behind a reference; its namespace, if its kind has one, is the dependent's.
     pub(super) fn of_owner(reference: &OwnerReference, namespace: &str) -> Self {
-        let group = reference
-            .api_version
-            .split_once('/')
-            .map_or("", |(group, _)| group);
         Self {
-            group: group.into(),
+            group: group(reference).into(),
             kind: reference.kind.clone(),
             namespace: namespace.into(),
             name: reference.name.clone(),
             uid: reference.uid.clone(),
         }
     }
+
+    /// Whether a dependent in `namespace` means this object by its reference.
+    fn is_meant(&self, reference: &OwnerReference, namespace: &str) -> bool {
+        self.uid == reference.uid
+            && self.name == reference.name
+            && self.kind == reference.kind
+            && self.group == group(reference)
+            && (self.namespace.is_empty() || self.namespace == namespace)
+    }
+}
+
+fn group(reference: &OwnerReference) -> &str {
+    let split = reference.api_version.split_once('/');
+    split.map_or("", |(group, _)| group)
 }
 
 impl fmt::Display for Identity {
@@ -61,42 +58,66 @@ impl fmt::Display for Identity {
     }
 }
 
-/// One object.
-#[derive(Clone, Debug)]
+/// How far an object's deletion has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Living,
+    /// It waits until its dependents are deleted.
+    DeletingDependents,
+    /// It waits until its dependents no longer refer to it.
+    Orphaning,
+    /// It waits for somebody else.
+    Deleting,
+}
+
+impl Phase {
+    pub(super) fn of(metadata: &Metadata) -> Self {
+        match metadata.deletion_timestamp {
+            None => Self::Living,
+            Some(_) if metadata.has_finalizer(ORPHAN) => Self::Orphaning,
+            Some(_) if metadata.has_finalizer(FOREGROUND) => Self::DeletingDependents,
+            Some(_) => Self::Deleting,
+        }
+    }
+
+    fn waits_for_dependents(self) -> bool {
+        matches!(self, Self::DeletingDependents | Self::Orphaning)
+    }
+}
+
+/// One object that a watch has shown.
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Node {
     pub(super) identity: Identity,
-    /// Seen on a watch, not only heard of.
-    pub(super) observed: bool,
-    pub(super) deleting: bool,
-    foreground: bool,
-    orphan: bool,
+    pub(super) phase: Phase,
     owners: Vec<OwnerReference>,
-    /// uids
-    pub(super) dependents: BTreeSet<String>,
 }
 
 impl Node {
-    /// It waits until its dependents are deleted.
-    pub(super) fn deletes_dependents(&self) -> bool {
-        self.deleting && self.foreground
+    fn references_to<'a>(&'a self, owner: &'a Self) -> impl Iterator<Item = &'a OwnerReference> {
+        let references = self.owners.iter();
+        references.filter(move |r| owner.identity.is_meant(r, &self.identity.namespace))
     }
 
-    /// It waits until its dependents have been let go.
-    pub(super) fn orphans_dependents(&self) -> bool {
-        self.deleting && self.orphan
+    fn blocks(&self, owner: &Self) -> bool {
+        let mut references = self.references_to(owner);
+        references.any(|r| r.block_owner_deletion == Some(true))
     }
+}
 
-    fn blocks(&self, owner: &str) -> bool {
-        self.owners
-            .iter()
-            .any(|r| r.uid == owner && r.block_owner_deletion == Some(true))
-    }
+/// The objects that name one uid as their owner's.
+#[derive(Default)]
+struct Referrers {
+    uids: BTreeSet<String>,
+    /// Where that owner is known not to be.
+    absent: HashSet<Identity>,
 }
 
 /// All objects by uid.
 #[derive(Default)]
 pub(super) struct Graph {
     nodes: HashMap<String, Node>,
+    referrers: HashMap<String, Referrers>,
 }
 
 impl Graph {
@@ -104,222 +125,247 @@ impl Graph {
         self.nodes.get(uid)
     }
 
-    /// Dependents that must be gone before the owner may go.
-    pub(super) fn blocking_dependents(&self, uid: &str) -> Vec<String> {
-        let Some(node) = self.nodes.get(uid) else {
-            return Vec::new();
-        };
-        let blocks =
-            |dependent: &&String| self.nodes.get(*dependent).is_some_and(|n| n.blocks(uid));
-        node.dependents.iter().filter(blocks).cloned().collect()
+    /// The object that a dependent in `namespace` means by its reference.
+    pub(super) fn owner(&self, reference: &OwnerReference, namespace: &str) -> Option<&Node> {
+        let node = self.nodes.get(&reference.uid);
+        node.filter(|node| node.identity.is_meant(reference, namespace))
     }
 
-    /// The object exists in this form. Answers the uids that have to be looked at.
-    pub(super) fn apply(&mut self, identity: Identity, meta: &Metadata) -> BTreeSet<String> {
-        let mut affected = BTreeSet::new();
-        let uid = identity.uid.clone();
-        let owners = meta.owner_references.clone().unwrap_or_default();
-        let mut old = self.nodes.remove(&uid);
-        let has = |finalizer: &str| meta.finalizers.iter().flatten().any(|f| f == finalizer);
-        let node = Node {
-            observed: true,
-            deleting: meta.deletion_timestamp.is_some(),
-            foreground: has(FOREGROUND),
-            orphan: has(ORPHAN),
-            owners: owners.clone(),
-            dependents: old
-                .as_mut()
-                .map(|n| std::mem::take(&mut n.dependents))
-                .unwrap_or_default(),
-            identity,
-        };
-        if node.orphans_dependents() && !old.as_ref().is_some_and(Node::orphans_dependents) {
-            affected.insert(uid.clone());
-        }
-        if node.deletes_dependents() && !old.as_ref().is_some_and(Node::deletes_dependents) {
-            affected.extend(node.dependents.iter().cloned());
-            affected.insert(uid.clone());
-        }
-        if old
-            .as_ref()
-            .is_some_and(|old| !old.observed && old.identity.namespace != node.identity.namespace)
-        {
-            // Dependents in other namespaces referred to an owner that is not in theirs.
-            affected.extend(node.dependents.iter().cloned());
-        }
-        let namespace = node.identity.namespace.clone();
-        self.nodes.insert(uid.clone(), node);
-        let former = old.map(|old| old.owners).unwrap_or_default();
-        self.link(&uid, &namespace, &owners, &former, &mut affected);
-        self.unlink(&uid, &owners, &former, &mut affected);
-        affected
+    /// Whether all owners of the object are here and keep it.
+    pub(super) fn is_kept(&self, node: &Node) -> bool {
+        node.owners.iter().all(|reference| {
+            let owner = self.owner(reference, &node.identity.namespace);
+            owner.is_some_and(|owner| owner.phase != Phase::DeletingDependents)
+        })
     }
 
-    fn link(
-        &mut self,
-        uid: &str,
-        namespace: &str,
-        owners: &[OwnerReference],
-        former: &[OwnerReference],
-        affected: &mut BTreeSet<String>,
-    ) {
-        for reference in owners
-            .iter()
-            .filter(|r| former.iter().all(|f| f.uid != r.uid))
-        {
-            let claimed = Identity::of_owner(reference, namespace);
-            let owner = self.nodes.entry(reference.uid.clone()).or_insert_with(|| {
-                // Heard of for the first time: it has to be verified.
-                affected.insert(reference.uid.clone());
-                Node {
-                    identity: claimed.clone(),
-                    observed: false,
-                    deleting: false,
-                    foreground: false,
-                    orphan: false,
-                    owners: Vec::new(),
-                    dependents: BTreeSet::new(),
+    /// The objects that are not kept.
+    pub(super) fn in_doubt(&self) -> Vec<String> {
+        let nodes = self.nodes.values().filter(|node| !self.is_kept(node));
+        nodes.map(|node| node.identity.uid.clone()).collect()
+    }
+
+    pub(super) fn dependents<'a>(&'a self, owner: &'a Node) -> impl Iterator<Item = &'a Node> {
+        let referrers = self.referrers(&owner.identity.uid);
+        referrers.filter(move |node| node.references_to(owner).next().is_some())
+    }
+
+    fn referrers(&self, uid: &str) -> impl Iterator<Item = &Node> {
+        let uids = self.referrers.get(uid).into_iter().flat_map(|r| &r.uids);
+        uids.filter_map(|uid| self.nodes.get(uid))
+    }
+
+    /// Whether a dependent must go before the owner may. One that waits for the owner itself, in a cycle, need not.
+    pub(super) fn is_blocked(&self, owner: &Node) -> bool {
+        let mut waiting = HashSet::new();
+        let mut next = vec![owner];
+        while let Some(node) = next.pop() {
+            let owners = node.owners.iter().filter_map(|r| self.nodes.get(&r.uid));
+            for above in owners {
+                let waits = above.phase == Phase::DeletingDependents && node.blocks(above);
+                if waits && waiting.insert(&above.identity.uid) {
+                    next.push(above);
                 }
-            });
-            owner.dependents.insert(uid.to_owned());
-            let actual = &owner.identity;
-            let elsewhere = !actual.namespace.is_empty() && actual.namespace != claimed.namespace;
-            if actual.kind != claimed.kind
-                || actual.group != claimed.group
-                || actual.name != claimed.name
-                || elsewhere
-            {
-                affected.insert(uid.to_owned());
-            }
-            if owner.deletes_dependents() {
-                affected.insert(uid.to_owned());
             }
         }
+        let mut dependents = self.dependents(owner);
+        dependents.any(|node| node.blocks(owner) && !waiting.contains(&node.identity.uid))
     }
 
-    fn unlink(
-        &mut self,
-        uid: &str,
-        owners: &[OwnerReference],
-        former: &[OwnerReference],
-        affected: &mut BTreeSet<String>,
-    ) {
-        for reference in former {
-            let now = owners.iter().find(|r| r.uid == reference.uid);
-            let still_blocks = now.is_some_and(|r| r.block_owner_deletion == Some(true));
-            let Some(owner) = self.nodes.get_mut(&reference.uid) else {
-                continue;
+    pub(super) fn is_absent(&self, reference: &OwnerReference, namespace: &str) -> bool {
+        let referrers = self.referrers.get(&reference.uid);
+        referrers.is_some_and(|referrers| {
+            let has = |namespace| {
+                referrers
+                    .absent
+                    .contains(&Identity::of_owner(reference, namespace))
             };
-            if now.is_none() {
-                owner.dependents.remove(uid);
-            }
-            if owner.deletes_dependents() && !still_blocks {
-                affected.insert(reference.uid.clone());
-            }
-            if !owner.observed && owner.dependents.is_empty() {
-                self.nodes.remove(&reference.uid);
-            }
+            has(namespace) || has("")
+        })
+    }
+
+    /// Remembers that there is no such object, as long as something refers to its uid.
+    pub(super) fn mark_absent(&mut self, owner: Identity) {
+        if let Some(referrers) = self.referrers.get_mut(&owner.uid) {
+            referrers.absent.insert(owner);
         }
     }
 
-    /// The object does not exist (any more). Answers the uids that have to be looked at.
-    pub(super) fn remove(&mut self, uid: &str) -> BTreeSet<String> {
-        let Some(node) = self.nodes.remove(uid) else {
-            return BTreeSet::new();
+    /// The object exists in this form. Returns the uids that have to be looked at.
+    pub(super) fn apply(&mut self, identity: Identity, metadata: Metadata) -> BTreeSet<String> {
+        let uid = identity.uid.clone();
+        let node = Node {
+            identity,
+            phase: Phase::of(&metadata),
+            owners: metadata.owner_references,
         };
         let mut affected = BTreeSet::new();
-        self.unlink(uid, &[], &node.owners, &mut affected);
-        affected.extend(node.dependents);
+        if self.nodes.get(&uid) == Some(&node) {
+            return affected;
+        }
+        let old = self.nodes.insert(uid.clone(), node.clone());
+        for reference in &node.owners {
+            let referrers = self.referrers.entry(reference.uid.clone()).or_default();
+            referrers.uids.insert(uid.clone());
+        }
+        if let Some(referrers) = self.referrers.get_mut(&uid) {
+            referrers.absent.clear();
+        }
+        if let Some(old) = &old {
+            self.unlink(old, &node.owners, &mut affected);
+        }
+        if node.phase.waits_for_dependents() || !self.is_kept(&node) {
+            affected.insert(uid.clone());
+        }
+        if old.is_none_or(|old| old.phase != node.phase) {
+            let in_doubt = self.referrers(&uid).filter(|node| !self.is_kept(node));
+            affected.extend(in_doubt.map(|node| node.identity.uid.clone()));
+        }
         affected
+    }
+
+    /// The object is deleted, or no longer watched. Returns the uids that have to be looked at.
+    pub(super) fn remove(&mut self, identity: &Identity) -> BTreeSet<String> {
+        let mut affected = BTreeSet::new();
+        // An aggregated API may show another resource's objects, uids included.
+        if self
+            .get(&identity.uid)
+            .is_some_and(|node| node.identity == *identity)
+            && let Some(node) = self.nodes.remove(&identity.uid)
+        {
+            self.unlink(&node, &[], &mut affected);
+            let referrers = self.referrers(&identity.uid);
+            affected.extend(referrers.map(|node| node.identity.uid.clone()));
+        }
+        affected
+    }
+
+    /// Takes the object off the owners that it had, but for those that it `keeps`.
+    fn unlink(&mut self, old: &Node, keeps: &[OwnerReference], affected: &mut BTreeSet<String>) {
+        let keeps: HashSet<&str> = keeps.iter().map(|r| r.uid.as_str()).collect();
+        for OwnerReference { uid, .. } in &old.owners {
+            if self
+                .get(uid)
+                .is_some_and(|owner| owner.phase.waits_for_dependents())
+            {
+                affected.insert(uid.clone());
+            }
+            if !keeps.contains(uid.as_str())
+                && let Some(referrers) = self.referrers.get_mut(uid)
+            {
+                referrers.uids.remove(&old.identity.uid);
+                if referrers.uids.is_empty() {
+                    self.referrers.remove(uid);
+                }
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
-    fn apply(graph: &mut Graph, uid: &str, namespace: &str, meta: serde_json::Value) -> String {
-        let identity = Identity {
-            group: String::new(),
+    use super::*;
+
+    fn identity(uid: &str, namespace: &str) -> Identity {
+        Identity::of_owner(&reference(uid, false), namespace)
+    }
+
+    fn reference(uid: &str, blocks: bool) -> OwnerReference {
+        OwnerReference {
+            api_version: "v1".into(),
             kind: "ConfigMap".into(),
-            namespace: namespace.into(),
             name: uid.into(),
             uid: uid.into(),
+            block_owner_deletion: Some(blocks),
+            controller: None,
+        }
+    }
+
+    fn apply(graph: &mut Graph, uid: &str, namespace: &str, metadata: Value) -> String {
+        let metadata = serde_json::from_value(metadata).expect("metadata");
+        Vec::from_iter(graph.apply(identity(uid, namespace), metadata)).join(" ")
+    }
+
+    fn remove(graph: &mut Graph, uid: &str) -> String {
+        Vec::from_iter(graph.remove(&identity(uid, "ns"))).join(" ")
+    }
+
+    fn owned_by(uid: &str, blocks: bool) -> Value {
+        json!({"ownerReferences": [reference(uid, blocks)]})
+    }
+
+    fn deleting(finalizer: &str, mut metadata: Value) -> Value {
+        metadata["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        metadata["finalizers"] = json!([finalizer]);
+        metadata
+    }
+
+    fn is_blocked(graph: &Graph, uid: &str) -> bool {
+        graph.is_blocked(graph.get(uid).expect("known"))
+    }
+
+    #[test]
+    fn only_dependents_without_their_owner_are_looked_at() {
+        let (graph, owned) = (&mut Graph::default(), || owned_by("owner", false));
+        assert_eq!(apply(graph, "early", "ns", owned()), "early");
+        assert_eq!(apply(graph, "owner", "ns", json!({})), "");
+        assert_eq!(apply(graph, "late", "ns", owned()), "");
+        assert_eq!(apply(graph, "elsewhere", "other", owned()), "elsewhere");
+        assert_eq!(graph.in_doubt(), ["elsewhere"]);
+        assert_eq!(remove(graph, "owner"), "early elsewhere late");
+    }
+
+    #[test]
+    fn absence_counts_for_the_whole_reference_and_while_it_is_referred_to() {
+        let (graph, right) = (&mut Graph::default(), reference("owner", false));
+        let typo = OwnerReference {
+            name: "typo".into(),
+            ..right.clone()
         };
-        let meta: Metadata = serde_json::from_value(meta).expect("metadata");
-        graph
-            .apply(identity, &meta)
-            .into_iter()
-            .collect::<Vec<_>>()
-            .join(" ")
-    }
-
-    fn owned_by(uid: &str, blocks: bool) -> serde_json::Value {
-        json!({"ownerReferences": [
-            {"apiVersion": "v1", "kind": "ConfigMap", "name": uid, "uid": uid, "blockOwnerDeletion": blocks}]})
-    }
-
-    fn deleting(finalizer: &str) -> serde_json::Value {
-        json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [finalizer]})
-    }
-
-    #[test]
-    fn dependents_of_a_deleted_owner_are_looked_at() {
-        let mut graph = Graph::default();
-        assert_eq!(apply(&mut graph, "owner", "ns", json!({})), "");
-        assert_eq!(
-            apply(&mut graph, "child", "ns", owned_by("owner", false)),
-            ""
+        apply(
+            graph,
+            "child",
+            "ns",
+            json!({"ownerReferences": [right, typo]}),
         );
-        assert_eq!(graph.remove("owner"), BTreeSet::from(["child".to_owned()]));
-    }
-
-    #[test]
-    fn an_owner_that_was_only_heard_of_is_verified() {
-        let mut graph = Graph::default();
-        assert_eq!(
-            apply(&mut graph, "child", "ns", owned_by("owner", false)),
-            "owner"
-        );
-        assert!(!graph.get("owner").expect("known").observed);
-        assert_eq!(apply(&mut graph, "owner", "ns", json!({})), "");
-        assert_eq!(graph.get("owner").expect("known").dependents.len(), 1);
-    }
-
-    #[test]
-    fn an_owner_in_another_namespace_is_none() {
-        let mut graph = Graph::default();
-        apply(&mut graph, "owner", "other", json!({}));
-        assert_eq!(
-            apply(&mut graph, "child", "ns", owned_by("owner", false)),
-            "child"
-        );
+        graph.mark_absent(Identity::of_owner(&typo, "ns"));
+        assert!(graph.is_absent(&typo, "ns"));
+        assert!(!graph.is_absent(&right, "ns") && !graph.is_absent(&typo, "other"));
+        remove(graph, "child");
+        assert!(graph.nodes.is_empty() && graph.referrers.is_empty());
     }
 
     #[test]
     fn a_foreground_deletion_waits_for_what_blocks_it() {
-        let mut graph = Graph::default();
-        apply(&mut graph, "owner", "ns", json!({}));
-        apply(&mut graph, "blocking", "ns", owned_by("owner", true));
-        apply(&mut graph, "free", "ns", owned_by("owner", false));
-        assert_eq!(
-            apply(&mut graph, "owner", "ns", deleting(FOREGROUND)),
-            "blocking free owner"
-        );
-        assert_eq!(graph.blocking_dependents("owner"), ["blocking"]);
-        assert_eq!(
-            graph.remove("blocking"),
-            BTreeSet::from(["owner".to_owned()])
-        );
-        assert!(graph.blocking_dependents("owner").is_empty());
+        let graph = &mut Graph::default();
+        apply(graph, "owner", "ns", json!({}));
+        apply(graph, "blocking", "ns", owned_by("owner", true));
+        apply(graph, "free", "ns", owned_by("owner", false));
+        let affected = apply(graph, "owner", "ns", deleting(FOREGROUND, json!({})));
+        assert_eq!(affected, "blocking free owner");
+        assert!(is_blocked(graph, "owner"));
+        assert_eq!(remove(graph, "blocking"), "owner");
+        assert!(!is_blocked(graph, "owner"));
+    }
+
+    #[test]
+    fn a_cycle_of_foreground_deletions_does_not_wait_for_itself() {
+        let graph = &mut Graph::default();
+        apply(graph, "a", "ns", deleting(FOREGROUND, owned_by("c", true)));
+        apply(graph, "b", "ns", deleting(FOREGROUND, owned_by("a", true)));
+        apply(graph, "c", "ns", owned_by("b", true));
+        assert!(is_blocked(graph, "a") && is_blocked(graph, "b"));
+        apply(graph, "c", "ns", deleting(FOREGROUND, owned_by("b", true)));
+        assert!(!is_blocked(graph, "c"));
     }
 
     #[test]
     fn orphaning_is_noticed_once() {
-        let mut graph = Graph::default();
-        apply(&mut graph, "owner", "ns", json!({}));
-        assert_eq!(apply(&mut graph, "owner", "ns", deleting(ORPHAN)), "owner");
-        assert_eq!(apply(&mut graph, "owner", "ns", deleting(ORPHAN)), "");
+        let (graph, orphaning) = (&mut Graph::default(), || deleting(ORPHAN, json!({})));
+        apply(graph, "owner", "ns", json!({}));
+        assert_eq!(apply(graph, "owner", "ns", orphaning()), "owner");
+        assert_eq!(apply(graph, "owner", "ns", orphaning()), "");
     }
 }

@@ -1,181 +1,348 @@
 //! Watches every resource whose objects can be deleted, and keeps the graph current.
 //!
-//! Which resources there are is read from discovery at the start and again whenever a CustomResourceDefinition or an
-//! APIService changes.
+//! Which resources there are is read from discovery: whenever a CRD or an APIService changes, and on a timer. All watches are
+//! read by one task, so that nothing of a watch that was stopped can arrive later.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use api_client::{Change, ObjectKey, RawEvent, WatchStream};
+use api_client::{Client, ObjectKey, RawEvent};
 use api_machinery::scan;
-use futures::StreamExt;
-use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use futures::stream::{self, AbortHandle, BoxStream, SelectAll};
+use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use tokio::sync::{Notify, watch};
-use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::graph::{Graph, Identity, Metadata};
+use super::graph::{Graph, Identity};
 use super::uid_key;
-use crate::context::{Context, Queue};
-use crate::resources::{ApiResource, discover};
+use crate::context::Queue;
+use crate::resources::{ApiResource, Discovered, Metadata, discover};
 
-/// Between a failed look at discovery and the next.
-const RETRY: std::time::Duration = std::time::Duration::from_secs(1);
+const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
+const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
+/// Discovery may lag behind a change, so it is read again after this time, which doubles up to the resync period.
+const FIRST_RESYNC: Duration = Duration::from_secs(1);
+const RESYNC: Duration = Duration::from_secs(30);
+/// How long a new watch is waited for, as upstream does: one API that hangs must not stop all collection.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+/// Deleted CRDs that are remembered.
+const DELETED_CRDS_LIMIT: usize = 10_000;
 
-/// The running watches.
-pub(super) struct Monitors {
+/// Group and kind.
+type GroupKind = (String, String);
+
+/// What the watches have shown.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) graph: Mutex<Graph>,
+    /// As discovery last listed them.
     resources: RwLock<Vec<ApiResource>>,
-    running: Mutex<BTreeMap<ApiResource, AbortHandle>>,
-    /// Watches that have not yet delivered all that was there when they started.
-    unsynced: watch::Sender<Option<usize>>,
+    /// The names of CRDs that were seen to go.
+    deleted_crds: Mutex<HashMap<GroupKind, String>>,
+    /// Until when the graph may lack objects; none before the first discovery.
+    syncing_until: watch::Sender<Option<Instant>>,
+}
+
+impl Observed {
+    /// Returns when the graph shows all that existed when its watches began.
+    pub(super) async fn wait_synced(&self) {
+        let mut changes = self.syncing_until.subscribe();
+        loop {
+            let until = *changes.borrow_and_update();
+            // The sender lives in self, so waiting for a change cannot fail.
+            match until {
+                Some(until) if until <= Instant::now() => return,
+                Some(until) => drop(timeout_at(until, changes.changed()).await),
+                None => drop(changes.changed().await),
+            }
+        }
+    }
+
+    /// The resource that served the object's kind a moment ago.
+    pub(super) fn resource(&self, object: &Identity) -> Option<ApiResource> {
+        let resources = self.resources.read();
+        resources.iter().find(|r| serves(r, object)).cloned()
+    }
+
+    /// The name of the deleted CRD that defined the object's kind.
+    pub(super) fn deleted_crd(&self, object: &Identity) -> Option<String> {
+        let kind = (object.group.clone(), object.kind.clone());
+        self.deleted_crds.lock().get(&kind).cloned()
+    }
+}
+
+pub(super) fn serves(resource: &ApiResource, object: &Identity) -> bool {
+    resource.group == object.group && resource.kind == object.kind && resource.can("get")
+}
+
+/// Why the graph is no longer kept current.
+#[derive(Debug, thiserror::Error)]
+#[error("the watch of {0} ended")]
+pub(super) struct WatchEnded(Arc<str>);
+
+/// Builds the graph anew and keeps it current.
+pub(super) async fn run(
+    client: Client,
+    observed: Arc<Observed>,
+    queue: Queue,
+) -> Result<(), WatchEnded> {
+    observed.syncing_until.send_replace(None);
+    *observed.graph.lock() = Graph::default();
+    let changed = Arc::new(Notify::new());
+    let mut discoveries = discoveries(client.clone(), changed.clone()).boxed();
+    let mut monitors = Monitors {
+        client,
+        observed,
+        queue,
+        changed,
+        running: HashMap::new(),
+        events: SelectAll::new(),
+        crds: HashMap::new(),
+    };
+    loop {
+        tokio::select! {
+            Some(found) = discoveries.next() => monitors.resync(found),
+            Some((name, event)) = monitors.events.next() => match event {
+                Some(event) => monitors.handle(&name, event),
+                None => return Err(WatchEnded(name)),
+            },
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+/// What discovery says now, after each change, and now and then.
+fn discoveries(client: Client, changed: Arc<Notify>) -> impl Stream<Item = Discovered> {
+    stream::unfold(Duration::ZERO, move |mut wait| {
+        let (client, changed) = (client.clone(), changed.clone());
+        async move {
+            loop {
+                wait = match timeout(wait, changed.notified()).await {
+                    Ok(()) => FIRST_RESYNC,
+                    Err(_) => (wait * 2).clamp(FIRST_RESYNC, RESYNC),
+                };
+                match discover(&client).await {
+                    Ok(found) => return Some((found, wait)),
+                    Err(status) => tracing::warn!(%status, "garbage collector: discovery failed"),
+                }
+            }
+        }
+    })
+}
+
+struct Monitors {
+    client: Client,
+    observed: Arc<Observed>,
+    queue: Queue,
+    /// Discovery may have changed.
+    changed: Arc<Notify>,
+    /// By `PLURAL.GROUP`.
+    running: HashMap<Arc<str>, Monitor>,
+    /// The events of all watches; none for the end of one.
+    events: SelectAll<BoxStream<'static, (Arc<str>, Option<RawEvent>)>>,
+    /// The kind of each CRD, by name.
+    crds: HashMap<String, GroupKind>,
+}
+
+/// The watch of one resource.
+struct Monitor {
+    resource: ApiResource,
+    stop: AbortHandle,
+    uids: HashMap<ObjectKey, String>,
+    /// Objects that a restarted watch has not confirmed yet.
+    unconfirmed: HashSet<ObjectKey>,
+    /// None once it has delivered all that was there.
+    syncing_until: Option<Instant>,
+}
+
+impl Monitor {
+    fn identity(&self, key: ObjectKey, uid: String) -> Identity {
+        Identity {
+            group: self.resource.group.clone(),
+            kind: self.resource.kind.clone(),
+            namespace: key.namespace,
+            name: key.name,
+            uid,
+        }
+    }
+
+    /// A watch outlives a change of versions, and a group's failure to say what it serves.
+    fn goes_on(&self, found: &Discovered) -> bool {
+        let own = &self.resource;
+        let mut resources = found.resources.iter();
+        match resources.find(|r| r.group == own.group && r.plural == own.plural) {
+            Some(now) => now.kind == own.kind && is_watched(now),
+            None => found.has_failed(&own.group),
+        }
+    }
 }
 
 impl Monitors {
-    pub(super) fn start(context: &Context, queue: Queue, graph: Arc<Mutex<Graph>>) -> Arc<Self> {
-        let monitors = Arc::new(Self {
-            resources: RwLock::default(),
-            running: Mutex::default(),
-            unsynced: watch::Sender::new(None),
-        });
-        let changed = Arc::new(Notify::new());
-        changed.notify_one();
-        context.spawn(follow_definitions(context.clone(), changed.clone()));
-        let again = changed.clone();
-        context.informer::<APIService>().on_change(move |change| {
-            let is_same = |old: &APIService, new| is_available(old) == is_available(new);
-            if !matches!(change, Change::Applied { old: Some(old), new } if is_same(old, new)) {
-                again.notify_one();
-            }
-        });
-        let (this, of) = (monitors.clone(), context.clone());
-        context.spawn(async move {
-            loop {
-                changed.notified().await;
-                while let Err(status) = this.refresh(&of, &queue, &graph).await {
-                    tracing::warn!(%status, "discovery failed; trying again");
-                    tokio::time::sleep(RETRY).await;
-                }
-            }
-        });
-        monitors
-    }
-
-    /// Returns when the graph shows all that existed at the start.
-    pub(super) async fn wait_synced(&self) {
-        // The sender lives in self, so this cannot fail.
-        let _ = self
-            .unsynced
-            .subscribe()
-            .wait_for(|left| *left == Some(0))
-            .await;
-    }
-
-    /// The resource that serves a kind.
-    pub(super) fn resource(&self, group: &str, kind: &str) -> Option<ApiResource> {
-        self.resources
-            .read()
-            .iter()
-            .find(|r| r.group == group && r.kind == kind && r.can("get"))
-            .cloned()
-    }
-
-    pub(super) fn is_namespaced(&self, group: &str, kind: &str) -> Option<bool> {
-        self.resource(group, kind).map(|r| r.namespaced)
-    }
-
-    fn count_down(&self) {
-        self.unsynced
-            .send_modify(|left| *left = Some(left.unwrap_or(1).saturating_sub(1)));
-    }
-
-    async fn refresh(
-        self: &Arc<Self>,
-        context: &Context,
-        queue: &Queue,
-        graph: &Arc<Mutex<Graph>>,
-    ) -> Result<(), api_machinery::Status> {
-        let found = discover(&context.client).await?;
-        let wanted: Vec<ApiResource> = found
-            .resources
-            .iter()
-            .filter(|r| is_watched(r))
-            .cloned()
-            .collect();
-        *self.resources.write() = found.resources;
-        if found.failed_groups.is_empty() {
-            self.running.lock().retain(|resource, task| {
-                let keep = wanted.contains(resource) && !task.is_finished();
-                if !keep {
-                    task.abort();
-                }
-                keep
-            });
+    fn resync(&mut self, mut found: Discovered) {
+        let ended = self.running.iter().filter(|(_, m)| !m.goes_on(&found));
+        let ended: Vec<_> = ended.map(|(name, _)| name.clone()).collect();
+        for name in ended {
+            self.stop(&name);
         }
-        // Held until every watch has been counted, so that nobody sees zero too early.
-        let first = self
-            .unsynced
-            .send_if_modified(|left| left.is_none() && left.replace(1).is_none());
-        for resource in wanted {
-            if self.running.lock().contains_key(&resource) {
-                continue;
+        for resource in found.resources.iter().filter(|r| is_watched(r)) {
+            if !self.running.contains_key(resource.name().as_str()) {
+                self.start(resource);
             }
-            let stream = match context
-                .client
-                .backend()
-                .watch(&resource.group, &resource.plural)
-            {
-                Ok(stream) => stream,
-                Err(status) => {
-                    tracing::debug!(resource = resource.name(), %status, "cannot be watched");
-                    continue;
-                }
-            };
-            self.unsynced
-                .send_modify(|left| *left = Some(left.unwrap_or(0) + 1));
-            let watching = Watching {
-                resource: resource.clone(),
-                queue: queue.clone(),
-                graph: graph.clone(),
-                known: HashMap::new(),
-                unconfirmed: HashSet::new(),
-                monitors: Arc::downgrade(self),
-                counted: true,
-            };
-            let shutdown = context.shutdown.clone();
-            let task = context.tasks.spawn(async move {
-                tokio::select! { () = shutdown.cancelled() => {}, () = watching.run(stream) => {} }
-            });
-            self.running.lock().insert(resource, task.abort_handle());
         }
-        if first {
-            self.count_down();
+        self.publish_syncing();
+        found.resources.sort();
+        if *self.observed.resources.read() != found.resources {
+            *self.observed.resources.write() = found.resources;
+            self.look_at_all_in_doubt();
         }
-        Ok(())
     }
-}
 
-/// Tells of every change of a definition. What stands in them is of no interest here, and there may be many megabytes of it.
-async fn follow_definitions(context: Context, changed: Arc<Notify>) {
-    loop {
-        let stream = context
+    fn start(&mut self, resource: &ApiResource) {
+        let name: Arc<str> = resource.name().into();
+        let events = match self
             .client
             .backend()
-            .watch("apiextensions.k8s.io", "customresourcedefinitions");
-        if let Ok(mut stream) = stream {
-            while stream.next().await.is_some() {
-                changed.notify_one();
+            .watch(&resource.group, &resource.plural)
+        {
+            Ok(events) => events.map(Some).chain(stream::iter([None])),
+            Err(status) => return tracing::debug!(resource = &*name, %status, "failed to watch"),
+        };
+        let (events, stop) = stream::abortable(events);
+        let monitor = Monitor {
+            resource: resource.clone(),
+            stop,
+            uids: HashMap::new(),
+            unconfirmed: HashSet::new(),
+            syncing_until: Some(Instant::now() + SYNC_TIMEOUT),
+        };
+        self.running.insert(name.clone(), monitor);
+        self.events
+            .push(events.map(move |event| (name.clone(), event)).boxed());
+    }
+
+    /// Forgets the resource's objects. Whether they still exist is found out when their dependents are looked at.
+    fn stop(&mut self, name: &str) {
+        let Some(mut monitor) = self.running.remove(name) else {
+            return;
+        };
+        monitor.stop.abort();
+        for (key, uid) in std::mem::take(&mut monitor.uids) {
+            let identity = monitor.identity(key, uid);
+            let affected = self.observed.graph.lock().remove(&identity);
+            self.look_at(affected);
+        }
+        self.publish_syncing();
+    }
+
+    fn publish_syncing(&self) {
+        let until = self.running.values().filter_map(|m| m.syncing_until).max();
+        let until = until.unwrap_or_else(Instant::now);
+        self.observed.syncing_until.send_replace(Some(until));
+    }
+
+    fn handle(&mut self, name: &str, event: RawEvent) {
+        let Some(monitor) = self.running.get_mut(name) else {
+            return;
+        };
+        match event {
+            RawEvent::Applied { json } => self.apply(name, &json),
+            RawEvent::Deleted { json } => {
+                let deleted = self.remove(name, &ObjectKey::of_json(&json));
+                if let Some(identity) = deleted {
+                    self.observed.graph.lock().mark_absent(identity);
+                }
+            }
+            RawEvent::Restarted => monitor.unconfirmed = monitor.uids.keys().cloned().collect(),
+            RawEvent::Synced => {
+                monitor.syncing_until = None;
+                for key in std::mem::take(&mut monitor.unconfirmed) {
+                    self.remove(name, &key);
+                }
+                self.publish_syncing();
             }
         }
-        tokio::time::sleep(RETRY).await;
+        if name == CRDS || name == API_SERVICES {
+            self.changed.notify_one();
+        }
     }
-}
 
-/// Whether the server behind it can be asked what it serves.
-fn is_available(service: &APIService) -> bool {
-    let status = service.status.iter();
-    let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Available" && condition.status == "True")
+    fn apply(&mut self, name: &str, json: &[u8]) {
+        let from_metadata = scan::from(json, &["metadata"]).unwrap_or_default();
+        let metadata =
+            Metadata::deserialize(&mut serde_json::Deserializer::from_slice(from_metadata));
+        let metadata = match metadata {
+            Ok(metadata) if metadata.uid.is_empty() => return,
+            Ok(metadata) => metadata,
+            Err(error) => {
+                return tracing::error!(resource = name, %error, "failed to decode metadata");
+            }
+        };
+        let key = ObjectKey::new(&metadata.namespace, &metadata.name);
+        let known = self.running.get(name).and_then(|m| m.uids.get(&key));
+        if known.is_some_and(|uid| *uid != metadata.uid) {
+            // Deleted and created again while the watch was away.
+            self.remove(name, &key);
+        }
+        if name == CRDS {
+            let text = |path: &[&str]| {
+                scan::find(json, path)
+                    .and_then(scan::text)
+                    .unwrap_or_default()
+                    .into_owned()
+            };
+            let kind = (
+                text(&["spec", "group"]),
+                text(&["status", "acceptedNames", "kind"]),
+            );
+            self.observed.deleted_crds.lock().remove(&kind);
+            self.crds.insert(key.name.clone(), kind);
+        }
+        let Some(monitor) = self.running.get_mut(name) else {
+            return;
+        };
+        monitor.unconfirmed.remove(&key);
+        monitor.uids.insert(key.clone(), metadata.uid.clone());
+        let identity = monitor.identity(key, metadata.uid.clone());
+        let affected = self.observed.graph.lock().apply(identity, metadata);
+        self.look_at(affected);
+    }
+
+    fn remove(&mut self, name: &str, key: &ObjectKey) -> Option<Identity> {
+        let monitor = self.running.get_mut(name)?;
+        let uid = monitor.uids.remove(key)?;
+        let identity = monitor.identity(key.clone(), uid);
+        let affected = self.observed.graph.lock().remove(&identity);
+        self.look_at(affected);
+        if name == CRDS
+            && let Some(kind) = self.crds.remove(&key.name)
+        {
+            self.crd_deleted(kind, &key.name);
+        }
+        Some(identity)
+    }
+
+    fn crd_deleted(&self, kind: GroupKind, name: &str) {
+        let mut deleted = self.observed.deleted_crds.lock();
+        if deleted.len() >= DELETED_CRDS_LIMIT {
+            deleted.clear();
+        }
+        deleted.insert(kind, name.to_owned());
+        drop(deleted);
+        self.look_at_all_in_doubt();
+    }
+
+    /// What waits for a kind to come or go need not wait for its backoff.
+    fn look_at_all_in_doubt(&self) {
+        let uids = self.observed.graph.lock().in_doubt();
+        self.look_at(BTreeSet::from_iter(uids));
+    }
+
+    fn look_at(&self, uids: BTreeSet<String>) {
+        uids.iter().for_each(|uid| self.queue.add(uid_key(uid)));
+    }
 }
 
 /// Events own nothing and are owned by nothing, but there are many of them.
@@ -186,85 +353,4 @@ fn is_watched(resource: &ApiResource) -> bool {
         && ["delete", "list", "watch"]
             .iter()
             .all(|verb| resource.can(verb))
-}
-
-struct Watching {
-    resource: ApiResource,
-    queue: Queue,
-    graph: Arc<Mutex<Graph>>,
-    /// uid by namespace and name.
-    known: HashMap<ObjectKey, String>,
-    /// Objects that a restarted stream has not confirmed yet.
-    unconfirmed: HashSet<ObjectKey>,
-    monitors: std::sync::Weak<Monitors>,
-    /// Whether the monitors still wait for this watch.
-    counted: bool,
-}
-
-impl Drop for Watching {
-    fn drop(&mut self) {
-        self.synced();
-    }
-}
-
-impl Watching {
-    async fn run(mut self, mut stream: WatchStream) {
-        while let Some(event) = stream.next().await {
-            match event {
-                RawEvent::Applied { json } => self.apply(&json),
-                RawEvent::Deleted { json } => self.remove(&ObjectKey::of_json(&json)),
-                RawEvent::Restarted => self.unconfirmed = self.known.keys().cloned().collect(),
-                RawEvent::Synced => {
-                    for place in std::mem::take(&mut self.unconfirmed) {
-                        self.remove(&place);
-                    }
-                    self.synced();
-                }
-            }
-        }
-    }
-
-    fn synced(&mut self) {
-        if std::mem::take(&mut self.counted)
-            && let Some(monitors) = self.monitors.upgrade()
-        {
-            monitors.count_down();
-        }
-    }
-
-    fn parse(&self, json: &[u8]) -> Option<Metadata> {
-        let from_metadata = scan::from(json, &["metadata"]).unwrap_or_default();
-        Metadata::deserialize(&mut serde_json::Deserializer::from_slice(from_metadata))
-            .inspect_err(|error| tracing::error!(resource = self.resource.name(), %error, "an object cannot be read"))
-            .ok()
-    }
-
-    fn apply(&mut self, json: &[u8]) {
-        let Some(meta) = self.parse(json) else { return };
-        let place = ObjectKey::new(&meta.namespace, &meta.name);
-        let uid = meta.uid.clone();
-        self.unconfirmed.remove(&place);
-        if self.known.get(&place).is_some_and(|known| *known != uid) {
-            // Deleted and made anew while the stream was away.
-            self.remove(&place);
-        }
-        let identity = Identity {
-            group: self.resource.group.clone(),
-            kind: self.resource.kind.clone(),
-            namespace: place.namespace.clone(),
-            name: place.name.clone(),
-            uid: uid.clone(),
-        };
-        self.known.insert(place, uid);
-        let affected = self.graph.lock().apply(identity, &meta);
-        affected.iter().for_each(|uid| self.queue.add(uid_key(uid)));
-    }
-
-    fn remove(&mut self, place: &ObjectKey) {
-        let Some(uid) = self.known.remove(place) else {
-            return;
-        };
-        let affected = self.graph.lock().remove(&uid);
-        affected.iter().for_each(|uid| self.queue.add(uid_key(uid)));
-    }
 }

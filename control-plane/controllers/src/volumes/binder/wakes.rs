@@ -1,5 +1,6 @@
 //! When the binder looks at claims and volumes again: nothing is asked for at intervals but what events have to repeat.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use api_client::storage::{self, BIND_COMPLETED, BY_CLAIM, claim_keys};
@@ -49,13 +50,18 @@ pub(super) fn follow(context: &Context, queue: &Queue, told: &Told) {
     on_classes(context, &claims, queue);
     on_pods(context, &claims, queue);
     let (queue, told) = (queue.clone(), told.clone());
-    context.spawn(async move {
-        loop {
-            sleep(RENEWAL).await;
-            let waiting = std::mem::take(&mut *told.lock());
-            waiting.into_keys().for_each(|key| queue.add(key));
-        }
+    context.keep_running("persistentvolume-binder-timer", move || {
+        renew(queue.clone(), told.clone())
     });
+}
+
+/// Looks at the claims that wait again and again.
+async fn renew(queue: Queue, told: Told) -> Result<(), Infallible> {
+    loop {
+        sleep(RENEWAL).await;
+        let waiting = std::mem::take(&mut *told.lock());
+        waiting.into_keys().for_each(|key| queue.add(key));
+    }
 }
 
 /// A claim that changed, and the volumes that belong to it.

@@ -1,0 +1,63 @@
+//! Contains panics in the work on single objects: the other objects go on, and a health check fails until the work on that
+//! object has succeeded.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+
+use health::Check;
+use parking_lot::Mutex;
+
+use crate::informer::ObjectKey;
+
+/// Objects that are remembered; panics on further ones are only logged.
+const REMEMBERED_LIMIT: usize = 1000;
+
+/// The objects on which work panicked when it was last tried.
+pub struct Panics {
+    check: Check,
+    messages: Mutex<BTreeMap<(&'static str, ObjectKey), String>>,
+}
+
+impl Panics {
+    pub fn new(check: Check) -> Self {
+        let messages = Mutex::default();
+        Self { check, messages }
+    }
+
+    /// Takes the outcome of `catch_unwind` around the work of `who` on one object. None if it panicked.
+    pub fn record<T>(
+        &self,
+        who: &'static str,
+        key: &ObjectKey,
+        outcome: Result<T, Box<dyn Any + Send>>,
+    ) -> Option<T> {
+        let panic = match outcome {
+            Ok(value) => {
+                self.forget(who, key);
+                return Some(value);
+            }
+            Err(panic) => panic,
+        };
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let text = formatted.or(panic.downcast_ref::<&str>().copied());
+        let message = format!("{who} panicked on {key}: {}", text.unwrap_or("no message"));
+        tracing::error!("{message}");
+        let mut messages = self.messages.lock();
+        if messages.len() < REMEMBERED_LIMIT {
+            self.check.fail(&message);
+            messages.insert((who, key.clone()), message);
+        }
+        None
+    }
+
+    /// The object is no longer a problem.
+    pub fn forget(&self, who: &'static str, key: &ObjectKey) {
+        let mut messages = self.messages.lock();
+        if !messages.is_empty() && messages.remove(&(who, key.clone())).is_some() {
+            match messages.values().next() {
+                Some(message) => self.check.fail(message),
+                None => self.check.pass(),
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Every way in which a controller can break shows in the health check, and mends itself.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use api_client::{Call, RawEvent, WatchStream};
+use api_machinery::Status;
+use async_trait::async_trait;
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::error::Outcome;
+
+/// Where the fault is.
+static BROKEN: Mutex<&str> = Mutex::new("");
+static RECONCILED: AtomicBool = AtomicBool::new(false);
+static TASKS: AtomicUsize = AtomicUsize::new(0);
+
+fn pass(place: &str) {
+    let broken = *BROKEN.lock();
+    assert!(broken != place, "a bug in {place}");
+}
+
+/// One Node that changes every second.
+struct OneNode;
+
+#[async_trait]
+impl Backend for OneNode {
+    async fn call(&self, _: Call) -> Result<Bytes, Status> {
+        Ok(Bytes::new())
+    }
+
+    fn watch(&self, _: &str, _: &str) -> Result<WatchStream, Status> {
+        if *BROKEN.lock() == "watch" {
+            return Ok(stream::empty().boxed());
+        }
+        let changes = stream::repeat(()).then(|()| async {
+            sleep(Duration::from_secs(1)).await;
+            let json = Bytes::from(r#"{"metadata":{"name":"n"}}"#);
+            RawEvent::Applied { json }
+        });
+        Ok(stream::iter([RawEvent::Synced]).chain(changes).boxed())
+    }
+}
+
+struct Breakable;
+
+#[async_trait]
+impl Controller for Breakable {
+    async fn reconcile(&self, _: &ObjectKey) -> Outcome {
+        pass("reconcile");
+        RECONCILED.store(true, SeqCst);
+        Ok(())
+    }
+}
+
+fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
+    context.keep_running("timer", || async {
+        sleep(Duration::from_millis(1)).await;
+        pass("task");
+        TASKS.fetch_add(1, SeqCst);
+        std::future::pending::<Result<(), Status>>().await
+    });
+    pass("start");
+    let queue = queue.clone();
+    context.informer::<Node>().on_change(move |change| {
+        pass("handler");
+        queue.add(ObjectKey::of(change.object().as_ref()));
+    });
+    Arc::new(Breakable)
+}
+
+const BREAKABLE: &[Row] = &[Row {
+    name: "ttl-controller",
+    identity: "ttl-controller",
+    workers: 2,
+    start,
+}];
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_controller_shows_until_it_works_again() {
+    for (place, expect) in [
+        ("start", "ttl-controller: the task panicked: a bug in start"),
+        ("task", "timer: the task panicked: a bug in task"),
+        (
+            "reconcile",
+            "reconcile: ttl-controller panicked on n: a bug in reconcile",
+        ),
+        (
+            "handler",
+            "event handler: Node panicked on n: a bug in handler",
+        ),
+        ("watch", "Node: the informer's watch ended"),
+    ] {
+        *BROKEN.lock() = place;
+        TASKS.store(0, SeqCst);
+        let (options, stop) = (Options::default(), CancellationToken::new());
+        let (health, backend) = (options.health.clone(), Arc::new(OneNode));
+        let informers = Informers::new(backend.clone());
+        let running = run(
+            BREAKABLE,
+            backend,
+            informers.clone(),
+            options,
+            None,
+            stop.clone(),
+        );
+        let running = tokio::spawn(running);
+        sleep(Duration::from_secs(3)).await;
+        let causes: Vec<_> = health.problems().into_iter().map(|p| p.cause).collect();
+        assert_eq!(causes, [expect]);
+
+        *BROKEN.lock() = "";
+        RECONCILED.store(false, SeqCst);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(health.problems(), [], "{place}");
+        assert!(RECONCILED.load(SeqCst), "{place}");
+        assert_eq!(TASKS.load(SeqCst), 1, "{place}");
+
+        // A problem does not outlast the term.
+        *BROKEN.lock() = "reconcile";
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(health.problems().len(), 1);
+        stop.cancel();
+        let stopped = timeout(Duration::from_secs(1), running).await;
+        stopped.expect("in time").expect("no panic");
+        informers.stop();
+        assert_eq!(health.problems(), []);
+    }
+}
