@@ -126,7 +126,10 @@ const MARKS: &[(&str, End)] = &[
         "deployment.kubernetes.io/revision-history",
         By("control-plane/controllers/src/deployment/revision.rs"),
     ),
-    ("endpoints.kubernetes.io/last-change-trigger-time", User),
+    (
+        "endpoints.kubernetes.io/last-change-trigger-time",
+        By("control-plane/controllers/src/services/trigger_time.rs"),
+    ),
     (
         "endpoints.kubernetes.io/managed-by",
         By("control-plane/controllers/src/services/endpoints.rs"),

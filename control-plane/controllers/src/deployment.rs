@@ -290,7 +290,8 @@ impl DeploymentController {
         if deployment.annotation(revision::REVISION) != Some(revision.as_str()) {
             let annotations = deployment.metadata.annotations.get_or_insert_default();
             annotations.insert(revision::REVISION.into(), revision);
-            *deployment = self.context.client.update(deployment).await?;
+            // Policies and webhooks on `deployments` are for users' changes, and the generation counts those alone.
+            *deployment = self.context.client.update_status(deployment).await?;
         }
         Ok(())
     }

@@ -260,7 +260,8 @@ impl DisruptionController {
             .await
         {
             Ok(body) => {
-                let scale: Scale = serde_json::from_slice(&body).map_err(|_| unsupported())?;
+                let scale: Scale =
+                    api_machinery::decode_response(&body).map_err(|_| unsupported())?;
                 Ok((
                     owner.uid.clone(),
                     scale.spec.and_then(|s| s.replicas).unwrap_or(0),

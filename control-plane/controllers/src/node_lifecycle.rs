@@ -11,7 +11,7 @@ mod taints;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::{Change, EventType, Informer, ObjectKey, is_conflict, is_not_found};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_conflict, is_not_found};
 use async_trait::async_trait;
 use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
+use serde_json::json;
 
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
@@ -240,7 +241,16 @@ impl NodeLifecycle {
         let Some(changed) = with_taints(node, eviction, now) else {
             return Ok(());
         };
-        match self.context.client.update(&changed).await {
+        let patch = Patch::Strategic(json!({
+            "metadata": {"resourceVersion": node.metadata.resource_version},
+            "spec": {"taints": changed.spec.and_then(|spec| spec.taints)},
+        }));
+        match self
+            .context
+            .client
+            .patch::<Node>(None, &key.name, "", &patch)
+            .await
+        {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }

@@ -55,11 +55,16 @@ impl Controller for PolicyTypes {
         }
         let warnings = self.warnings(&policy).await?;
         let mut checking = json!({});
-        if !warnings.is_empty() {
+        let before = status.and_then(|s| s.type_checking.as_ref()?.expression_warnings.as_ref());
+        // Earlier warnings may belong to another field manager, and would stay.
+        if !warnings.is_empty() || before.is_some_and(|before| !before.is_empty()) {
             checking["expressionWarnings"] = warnings.into();
         }
         let status = json!({"observedGeneration": generation, "typeChecking": checking});
-        let patch = Patch::Merge(json!({"status": status}));
+        let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy",
+            "metadata": {"name": key.name}, "status": status});
+        let manager = "validatingadmissionpolicy-status";
+        let patch = Patch::Apply { manager, object };
         let client = &self.client;
         let patched = client.patch::<ValidatingAdmissionPolicy>(None, &key.name, "status", &patch);
         match patched.await {

@@ -4,16 +4,17 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Change, Informer, ObjectKey, is_not_found};
+use api_client::{Change, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::SignedDuration;
+use serde_json::json;
 
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::options::AddressBlock;
-use crate::support::{Meta, set_finalizer};
+use crate::support::Meta;
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Time for every API server to hear that no address may be taken from the range any more.
@@ -71,18 +72,19 @@ impl Controller for ServiceCidrs {
         let Some(range) = self.ranges.get(key) else {
             return Ok(());
         };
-        let client = &self.context.client;
         if !range.is_deleting() {
-            set_finalizer(client, range.as_ref(), FINALIZER, true).await?;
+            self.set_finalizer(&range, true).await?;
             return self
-                .tell(&range, "True", "", "Kubernetes Service CIDR is ready")
+                .set_ready(&range, "True", "", "Kubernetes Service CIDR is ready")
                 .await;
         }
         let addresses = self.addresses.list();
         let used = addresses.iter().filter_map(|address| allocated(address));
         if !can_go(&range, &self.ranges.list(), used) {
             let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
-            return self.tell(&range, "False", "Terminating", message).await;
+            return self
+                .set_ready(&range, "False", "Terminating", message)
+                .await;
         }
         let (now, deleted) = (self.context.now(), &range.metadata.deletion_timestamp);
         let at = deleted
@@ -92,43 +94,56 @@ impl Controller for ServiceCidrs {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
         }
-        set_finalizer(client, range.as_ref(), FINALIZER, false).await
+        self.set_finalizer(&range, false).await
     }
 }
 
 impl ServiceCidrs {
-    async fn tell(
+    async fn set_finalizer(&self, range: &ServiceCIDR, wanted: bool) -> Outcome {
+        if range.has_finalizer(FINALIZER) == wanted {
+            return Ok(());
+        }
+        let field = match wanted {
+            true => "finalizers",
+            false => "$deleteFromPrimitiveList/finalizers",
+        };
+        let patch = json!({"metadata": {"uid": range.uid(), field: [FINALIZER]}});
+        self.patch(range, "", Patch::Strategic(patch)).await
+    }
+
+    async fn set_ready(
         &self,
         range: &ServiceCIDR,
         status: &str,
         reason: &str,
         message: &str,
     ) -> Outcome {
-        // What was just written to the object may have given it another version.
-        let mut range: ServiceCIDR = match self.context.client.get(None, range.name()).await {
-            Err(status) if is_not_found(&status) => return Ok(()),
-            answer => answer?,
-        };
-        let conditions = range
+        let mut conditions = range
             .status
-            .get_or_insert_default()
-            .conditions
-            .get_or_insert_default();
+            .iter()
+            .flat_map(|s| s.conditions.iter().flatten());
         let same = |c: &Condition| c.status == status && c.reason == reason && c.message == message;
-        if conditions.iter().any(|c| c.type_ == "Ready" && same(c)) {
+        if conditions.any(|c| c.type_ == "Ready" && same(c)) {
             return Ok(());
         }
-        conditions.retain(|c| c.type_ != "Ready");
-        conditions.push(Condition {
-            type_: "Ready".into(),
-            status: status.into(),
-            reason: reason.into(),
-            message: message.into(),
-            last_transition_time: Time(self.context.now()),
-            observed_generation: None,
-        });
-        self.context.client.update_status(&range).await?;
-        Ok(())
+        let ready = json!({"type": "Ready", "status": status, "reason": reason, "message": message,
+            "lastTransitionTime": Time(self.context.now())});
+        let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+            "metadata": {"name": range.name()}, "status": {"conditions": [ready]}});
+        let manager = "service-cidr-controller";
+        self.patch(range, "status", Patch::Apply { manager, object })
+            .await
+    }
+
+    async fn patch(&self, range: &ServiceCIDR, subresource: &str, patch: Patch) -> Outcome {
+        let client = &self.context.client;
+        match client
+            .patch::<ServiceCIDR>(None, range.name(), subresource, &patch)
+            .await
+        {
+            Err(status) if !is_not_found(&status) => Err(status.into()),
+            _ => Ok(()),
+        }
     }
 }
 

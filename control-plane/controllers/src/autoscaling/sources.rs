@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 
 use api_client::{Client, Verb};
-use api_machinery::{LabelSelector, Quantity, Status, parse_time};
+use api_machinery::{LabelSelector, ListResponse, Quantity, Status, decode_response, parse_time};
 use bytes::Bytes;
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use k8s_openapi::jiff::SignedDuration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::calculate::{Figure, Figures};
 use super::target::Kinds;
@@ -22,12 +23,8 @@ const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
 /// What a custom metric was measured over that does not say so.
 const USUAL_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
-#[derive(Deserialize)]
-struct List<T> {
-    items: Vec<T>,
-}
-
-#[derive(Deserialize)]
+#[derive(Deserialize, Default)]
+#[serde(default)]
 struct PodMetrics {
     metadata: Named,
     timestamp: String,
@@ -41,10 +38,11 @@ struct Named {
     name: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Default)]
+#[serde(default)]
 struct Container {
     name: String,
-    usage: BTreeMap<String, String>,
+    usage: BTreeMap<String, Value>,
 }
 
 /// Of the custom and the external API, in all their versions.
@@ -57,7 +55,8 @@ struct MetricValue {
     timestamp: String,
     #[serde(default, alias = "window")]
     window_seconds: Option<i64>,
-    value: String,
+    #[serde(default)]
+    value: Value,
 }
 
 /// The metrics' APIs, as the autoscaler uses them.
@@ -77,9 +76,9 @@ impl Sources<'_> {
         let namespace = self.namespace;
         let query = query(&[("labelSelector", selector)]);
         let path = format!("{RESOURCES}/namespaces/{namespace}/pods{query}");
-        let found = get::<List<PodMetrics>>(self.client, path).await;
+        let found = list::<PodMetrics>(self.client, path).await;
         let error = |why| format!("unable to fetch metrics from resource metrics API: {why}");
-        let items = found.map_err(error)?.items;
+        let items = found.map_err(error)?;
         if items.is_empty() {
             return Err("no metrics returned from resource metrics API".into());
         }
@@ -161,9 +160,9 @@ impl Sources<'_> {
     ) -> Result<Vec<i64>, String> {
         let query = query(&[("labelSelector", &selector.to_string())]);
         let path = format!("{EXTERNAL}/namespaces/{}/{metric}{query}", self.namespace);
-        let found = get::<List<MetricValue>>(self.client, path).await;
+        let found = list::<MetricValue>(self.client, path).await;
         let error = |why| format!("unable to fetch metrics from external metrics API: {why}");
-        let items = found.map_err(error)?.items;
+        let items = found.map_err(error)?;
         if items.is_empty() {
             return Err("no metrics returned from external metrics API".into());
         }
@@ -186,8 +185,8 @@ impl Sources<'_> {
         let namespace = self.namespace;
         let path =
             format!("/apis/{CUSTOM}/{version}/namespaces/{namespace}/{place}/{metric}{query}");
-        let found = get::<List<MetricValue>>(self.client, path).await;
-        found.map(|list| list.items).map_err(error)
+        let found = list::<MetricValue>(self.client, path).await;
+        found.map_err(error)
     }
 
     /// The version to ask the custom metrics API in.
@@ -222,12 +221,17 @@ fn used(containers: &[Container], resource: &str, container: &str) -> Option<i64
         .iter()
         .filter(|c| container.is_empty() || c.name == container);
     let first = meant.next()?;
-    let value = |c: &Container| c.usage.get(resource).map(|value| milli(value));
+    let value = |c: &Container| c.usage.get(resource).map(milli);
     meant.try_fold(value(first)?, |sum, c| Some(sum.saturating_add(value(c)?)))
 }
 
-fn milli(quantity: &str) -> i64 {
-    Quantity::parse(quantity).map_or(0, Quantity::milli_value)
+/// Go reads a quantity from a JSON number as well.
+fn milli(quantity: &Value) -> i64 {
+    let parsed = match quantity {
+        Value::String(text) => Quantity::parse(text),
+        number => Quantity::parse(&number.to_string()),
+    };
+    parsed.map_or(0, Quantity::milli_value)
 }
 
 async fn ask(client: &Client, path: String) -> Result<Bytes, Status> {
@@ -236,12 +240,17 @@ async fn ask(client: &Client, path: String) -> Result<Bytes, Status> {
         .await
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, path: String) -> Result<T, String> {
-    decode(&ask(client, path).await.map_err(|status| status.message)?)
+async fn list<T: DeserializeOwned>(client: &Client, path: String) -> Result<Vec<T>, String> {
+    items(&ask(client, path).await.map_err(|status| status.message)?)
+}
+
+fn items<T: DeserializeOwned>(body: &[u8]) -> Result<Vec<T>, String> {
+    let list = ListResponse::parse(body).map_err(|error| error.to_string())?;
+    list.items.into_iter().map(decode).collect()
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| error.to_string())
+    decode_response(body).map_err(|error| error.to_string())
 }
 
 /// The parameters that are not empty, as they stand in a URL.
@@ -266,6 +275,25 @@ fn query(parameters: &[(&str, &str)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_go_writes_for_unset_fields_is_read() {
+        let pods =
+            br#"{"items": [{"metadata": {"name": "p"}, "timestamp": null, "containers": null}]}"#;
+        assert!(
+            items::<PodMetrics>(pods).expect("a list")[0]
+                .containers
+                .is_empty()
+        );
+        assert!(
+            items::<PodMetrics>(br#"{"items": null}"#)
+                .expect("a list")
+                .is_empty()
+        );
+        let values = br#"{"items": [{"timestamp": null, "value": "1500m"}, {"window": null, "value": 2.5}]}"#;
+        let values = items::<MetricValue>(values).expect("a list");
+        assert_eq!([0, 1].map(|i| milli(&values[i].value)), [1500, 2500]);
+    }
 
     #[test]
     fn durations_are_read_as_go_writes_them() {

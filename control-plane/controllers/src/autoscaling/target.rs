@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Client, Verb, is_conflict, is_not_found};
-use api_machinery::{Status, go_quote};
+use api_machinery::{Status, decode_response, go_quote};
 use bytes::Bytes;
 use k8s_openapi::api::autoscaling::v1::{Scale, ScaleSpec};
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
@@ -131,5 +131,5 @@ impl Target {
 
 async fn get(client: &Client, path: &str) -> Result<Scale, Status> {
     let asked = client.raw(Verb::Get, path.to_owned(), "application/json", Bytes::new());
-    serde_json::from_slice(&asked.await?).map_err(Status::internal_error)
+    decode_response(&asked.await?).map_err(Status::internal_error)
 }

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use api_client::{Change, Informer, ObjectKey, Patch, is_not_found};
+use api_client::{Change, Informer, ObjectKey, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use serde_json::json;
 
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
@@ -65,16 +64,18 @@ impl Controller for StaleDisruptions {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
         }
-        let patch = Patch::Strategic(json!({
-            "metadata": {"uid": pod.uid()},
-            "status": {"conditions": [{
-                "type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
-                "observedGeneration": pod.metadata.generation, "lastTransitionTime": Time(now),
-            }]},
-        }));
-        let client = &self.context.client;
-        let answer = client.patch::<Pod>(key.namespace(), &key.name, "status", &patch);
-        match answer.await {
+        let mut changed = (*pod).clone();
+        let conditions = changed
+            .status
+            .iter_mut()
+            .flat_map(|s| s.conditions.iter_mut().flatten());
+        for condition in conditions.filter(|c| c.type_ == "DisruptionTarget") {
+            condition.status = "False".into();
+            (condition.reason, condition.message) = (None, None);
+            condition.observed_generation = pod.metadata.generation;
+            condition.last_transition_time = Some(Time(now));
+        }
+        match self.context.client.update_status(&changed).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -83,6 +84,8 @@ impl Controller for StaleDisruptions {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

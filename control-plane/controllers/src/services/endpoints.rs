@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::trigger_time::{TriggerTimes, annotate};
 use super::{
     HEADLESS, addresses, belongs, hostname, is_headless, ports, publishes_not_ready, route,
     selected_pods, selector, target_port,
@@ -40,6 +41,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         services: context.informer(),
         pods: context.informer(),
         endpoints,
+        trigger_times: TriggerTimes::default(),
     })
 }
 
@@ -49,12 +51,14 @@ struct EndpointsController {
     services: Informer<Service>,
     pods: Informer<Pod>,
     endpoints: Informer<Endpoints>,
+    trigger_times: TriggerTimes,
 }
 
 #[async_trait]
 impl Controller for EndpointsController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(service) = self.services.get(key) else {
+            self.trigger_times.forget(key);
             return self.remove(key).await;
         };
         let Some(selector) = selector(&service) else {
@@ -62,9 +66,12 @@ impl Controller for EndpointsController {
         };
         let pods = selected_pods(&self.pods, &service, selector);
         let current = self.endpoints.get(key);
-        let Some(wanted) = corrected(&service, current.as_deref(), subsets(&service, &pods)) else {
+        let trigger_time = self.trigger_times.observe(&service, &pods);
+        let Some(mut wanted) = corrected(&service, current.as_deref(), subsets(&service, &pods))
+        else {
             return Ok(());
         };
+        annotate(&mut wanted.metadata, trigger_time);
         let (answer, event) = match current {
             None => (
                 self.client.create(key.namespace(), &wanted).await,

@@ -26,7 +26,7 @@ const LEADER_ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that speak of the Endpoints object itself.
 const NOT_COPIED: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
-    "endpoints.kubernetes.io/last-change-trigger-time",
+    super::trigger_time::TRIGGER_TIME,
 ];
 /// Index: namespace and service of mirrored slices.
 const BY_SERVICE: &str = "mirrored slices by service";

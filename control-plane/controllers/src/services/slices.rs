@@ -13,6 +13,7 @@ use k8s_openapi::api::discovery::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::allocation::{Actions, Desired, allocate};
+use super::trigger_time::{TriggerTimes, annotate};
 use super::{
     HEADLESS, addresses, belongs, hostname, is_headless, ports, publishes_not_ready, route,
     selected_pods, selector, target_port,
@@ -57,6 +58,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         nodes: context.informer(),
         slices,
         expectations,
+        trigger_times: TriggerTimes::default(),
     })
 }
 
@@ -67,6 +69,7 @@ struct EndpointSlices {
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     expectations: Arc<Expectations>,
+    trigger_times: TriggerTimes,
 }
 
 #[async_trait]
@@ -75,6 +78,7 @@ impl Controller for EndpointSlices {
         let Some(service) = self.services.get(key) else {
             // Its slices are the garbage collector's.
             self.expectations.forget(key);
+            self.trigger_times.forget(key);
             return Ok(());
         };
         let Some(selector) = selector(&service) else {
@@ -97,11 +101,12 @@ impl Controller for EndpointSlices {
         }
         let template = template(&service);
         let existing: Vec<EndpointSlice> = existing.iter().map(|slice| (**slice).clone()).collect();
-        self.carry_out(
-            key,
-            allocate(&template, &address_types(&service), desired, existing),
-        )
-        .await?;
+        let mut actions = allocate(&template, &address_types(&service), desired, existing);
+        let trigger_time = self.trigger_times.observe(&service, &pods);
+        for slice in actions.create.iter_mut().chain(&mut actions.update) {
+            annotate(&mut slice.metadata, trigger_time);
+        }
+        self.carry_out(key, actions).await?;
         if nodeless {
             return Err(Error::NotReady(format!(
                 "a pod of service {key} is on a node that is not known yet"

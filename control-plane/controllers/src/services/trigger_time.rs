@@ -1,0 +1,100 @@
+//! The annotation that says when the change happened that made endpoints change. Service proxies measure by it how long
+//! changes take to reach them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use api_client::ObjectKey;
+use api_machinery::format_time;
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::jiff::Timestamp;
+use parking_lot::Mutex;
+
+use crate::support::Meta;
+
+pub(super) const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+
+/// When a Service was created, and when each of its pods last became ready or not, by name.
+type Times = (Timestamp, HashMap<String, Timestamp>);
+
+/// The times of each Service, as they were at its last reconciliation.
+#[derive(Default)]
+pub(super) struct TriggerTimes(Mutex<HashMap<ObjectKey, Times>>);
+
+impl TriggerTimes {
+    /// The earliest change since the last call; none where no time tells of it, as for a pod that went.
+    pub(super) fn observe(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
+        let times = pods
+            .iter()
+            .filter_map(|pod| Some((pod.name().to_owned(), ready_changed(pod)?)));
+        let times: HashMap<_, _> = times.collect();
+        let (key, created) = (ObjectKey::of(service), service.created());
+        let mut all = self.0.lock();
+        let earliest = match all.get(&key).filter(|(known, _)| *known == created) {
+            None => Some(created),
+            Some((_, before)) => {
+                let changed = times
+                    .iter()
+                    .filter(|(name, at)| before.get(*name) < Some(*at));
+                changed.map(|(_, at)| *at).min()
+            }
+        };
+        all.insert(key, (created, times));
+        earliest
+    }
+
+    pub(super) fn forget(&self, service: &ObjectKey) {
+        self.0.lock().remove(service);
+    }
+}
+
+fn ready_changed(pod: &Pod) -> Option<Timestamp> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    let ready = conditions.iter().find(|c| c.type_ == "Ready")?;
+    Some(ready.last_transition_time.as_ref()?.0)
+}
+
+/// For an object that is written anyway. Without a time, the one of an earlier change must not stay.
+pub(super) fn annotate(metadata: &mut ObjectMeta, time: Option<Timestamp>) {
+    let mut annotations = metadata.annotations.take().unwrap_or_default();
+    annotations.remove(TRIGGER_TIME);
+    annotations.extend(time.map(|time| (TRIGGER_TIME.to_owned(), format_time(time))));
+    metadata.annotations = Some(annotations).filter(|all| !all.is_empty());
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_earliest_change_since_the_last_look_is_the_trigger() {
+        let at = |second| format_time(Timestamp::from_second(second).expect("a time"));
+        let service = json!({"metadata": {"name": "s", "creationTimestamp": at(1)}});
+        let service: Service = from_value(service).expect("a Service");
+        let times = TriggerTimes::default();
+        let mut metadata = ObjectMeta::default();
+        for (pods, expect) in [
+            (vec![("a", 5)], Some(1)),
+            (vec![("a", 9), ("b", 7)], Some(7)),
+            (vec![("a", 12), ("b", 7)], Some(12)),
+            (vec![("b", 7)], None),
+        ] {
+            let pod = |(name, second)| {
+                let ready =
+                    json!({"type": "Ready", "status": "True", "lastTransitionTime": at(second)});
+                let pod = json!({"metadata": {"name": name}, "status": {"conditions": [ready]}});
+                Arc::new(from_value(pod).expect("a pod"))
+            };
+            let pods: Vec<Arc<Pod>> = pods.into_iter().map(pod).collect();
+            annotate(&mut metadata, times.observe(&service, &pods));
+            let written = metadata
+                .annotations
+                .as_ref()
+                .map(|all| all[TRIGGER_TIME].clone());
+            assert_eq!(written, expect.map(at));
+        }
+    }
+}
