@@ -7,8 +7,8 @@ use api_client::{
     Client, DeleteOptions, Informers, Kind, Patch, Propagation, User, Verb, is_not_found,
 };
 use api_server::{
-    AccountToken, ApiServer, Config, MemoryStore, Pki, PkiConfig, SecurityConfig, SecurityParts,
-    Settings, TokenKeys,
+    AccountToken, ApiServer, Config, MemoryStore, ObjectReader, Pki, PkiConfig, SecurityConfig,
+    SecurityParts, Settings, TokenKeys,
 };
 use bytes::Bytes;
 use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent;
+use crate::writes::Recorded;
 
 /// What has not happened after this time will not.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -24,6 +25,7 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 
 pub struct Cluster {
     pub client: Client,
+    pub recorded: Arc<Recorded>,
     server: ApiServer,
     shutdown: CancellationToken,
     controllers: JoinHandle<()>,
@@ -123,8 +125,9 @@ impl Cluster {
         let mut options = options(&pki, directory.path());
         change(&mut options);
         let informers = Informers::new(server.backend());
+        let recorded = Recorded::new(server.backend());
         let controllers = tokio::spawn(run_all(
-            server.backend(),
+            recorded.clone(),
             informers,
             options,
             None,
@@ -133,6 +136,7 @@ impl Cluster {
         let agent = tokio::spawn(agent::run(client.clone()));
         Self {
             client,
+            recorded,
             server,
             shutdown,
             controllers,
@@ -159,13 +163,18 @@ impl Cluster {
         ));
     }
 
-    /// Stops the controllers, which must end by themselves.
+    pub fn reader(&self) -> Arc<dyn ObjectReader> {
+        self.server.reader()
+    }
+
+    /// Stops the controllers, which must end by themselves, and must have written as upstream's do.
     pub async fn stop(self) {
         self.shutdown.cancel();
         tokio::time::timeout(PATIENCE, self.controllers)
             .await
             .expect("controllers stop")
             .expect("without a panic");
+        self.recorded.assert_as_upstream();
         self.agent.abort();
         self.server.shutdown().await;
     }

@@ -8,12 +8,15 @@ mod autoscaling;
 mod binding;
 mod certificates;
 mod fixture;
+mod garbage;
 mod nodes;
 mod orphans;
+mod quotas;
 mod ranges;
 mod stuck;
 mod tokens;
 mod volumes;
+mod writes;
 
 use fixture::{Cluster, names};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
@@ -543,5 +546,24 @@ async fn a_settled_cluster_is_not_written_to() {
     tokio::time::timeout(std::time::Duration::from_secs(20), quiet)
         .await
         .expect("it settles");
+    cluster.stop().await;
+}
+
+/// A CronJob for the 31st of February.
+fn never() -> serde_json::Value {
+    let mut pod = template("never", "one");
+    pod["spec"]["restartPolicy"] = "Never".into();
+    let spec = json!({"schedule": "0 0 31 2 *", "jobTemplate": {"spec": {"template": pod}}});
+    json!({"metadata": {"name": "never"}, "spec": spec})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_that_never_comes_is_reported() {
+    let cluster = Cluster::start().await;
+    cluster.create_in::<CronJob>("default", never()).await;
+    let reports = |event: &Event| event.reason.as_deref() == Some("InvalidSchedule");
+    cluster
+        .eventually_list("default", |all: &[Event]| all.iter().any(reports))
+        .await;
     cluster.stop().await;
 }

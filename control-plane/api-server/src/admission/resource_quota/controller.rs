@@ -11,17 +11,24 @@ use api_client::{Client, RawEvent, User, Verb};
 use api_machinery::{ObjectExt, Status, parse_stored, scan};
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use serde_json::Value;
+use tokio::time::MissedTickBehavior;
+use tokio_stream::StreamMap;
 
-use super::count::{MEASURED, quota_status};
+use super::count::{MEASURED, counted, quota_status};
 use crate::plugin::ObjectReader;
 
-/// Counts everything anew this often, as upstream: some kinds are counted without being followed.
+const QUOTAS: &str = "resourcequotas";
+/// Counts everything anew this often, as upstream.
 const RESYNC: Duration = Duration::from_secs(300);
-/// A quota that changed while it was counted is counted again after this.
-const RETRY: Duration = Duration::from_millis(500);
+/// After this, a quota that changed while it was counted is counted again, and a resource that was not served is looked for.
+const RETRY: Duration = Duration::from_secs(1);
 /// Events that are taken together.
 const BATCH: usize = 1024;
+
+/// By group and plural: the namespaces in which something may have been freed.
+type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
 
 /// Follows what quotas count and corrects their status. Ends only when it is dropped.
 ///
@@ -29,29 +36,36 @@ const BATCH: usize = 1024;
 /// When objects cannot be followed.
 pub async fn keep_quotas(client: Client, reader: Arc<dyn ObjectReader>) -> Result<(), Status> {
     let client = client.as_user(User::controller("resourcequota-controller"));
-    let mut streams = Vec::new();
+    let mut watches = Watches::new();
     for plural in MEASURED {
-        let stream = client.backend().watch("", plural)?;
-        streams.push(
-            stream
-                .filter_map(move |event| async move { touched(plural, &event) })
-                .boxed(),
+        watches.insert(
+            (String::new(), plural.to_owned()),
+            watch(&client, "", plural)?,
         );
     }
-    let mut touched = futures::stream::select_all(streams).ready_chunks(BATCH);
     let mut resync = tokio::time::interval(RESYNC);
     let mut missed = BTreeSet::new();
+    let mut unserved = false;
+    let mut retry = tokio::time::interval(RETRY);
+    retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let quotas: Vec<_> = tokio::select! {
-            batch = touched.next() => {
-                let Some(batch) = batch else { return Ok(()) };
-                let namespaces: BTreeSet<String> = batch.into_iter().collect();
-                namespaces.iter().flat_map(|n| reader.list("", "resourcequotas", Some(n))).collect()
+        // An empty namespace stands for all.
+        let (namespaces, quotas_changed) = tokio::select! {
+            batch = next_batch(&mut watches) => {
+                let changed = batch.iter().any(|((_, plural), _)| plural == QUOTAS);
+                (batch.into_iter().map(|(_, namespace)| namespace).collect(), changed)
             }
-            _ = resync.tick() => reader.list("", "resourcequotas", None),
-            () = tokio::time::sleep(RETRY), if !missed.is_empty() => std::mem::take(&mut missed)
+            _ = resync.tick() => (BTreeSet::from([String::new()]), true),
+            _ = retry.tick(), if unserved || !missed.is_empty() => (std::mem::take(&mut missed), unserved),
+        };
+        if quotas_changed {
+            unserved = !watch_counted(&client, &*reader, &mut watches);
+        }
+        let quotas = match namespaces.contains("") {
+            true => reader.list("", QUOTAS, None),
+            false => namespaces
                 .iter()
-                .flat_map(|n: &String| reader.list("", "resourcequotas", Some(n)))
+                .flat_map(|n| reader.list("", QUOTAS, Some(n)))
                 .collect(),
         };
         for quota in quotas {
@@ -62,12 +76,54 @@ pub async fn keep_quotas(client: Client, reader: Arc<dyn ObjectReader>) -> Resul
     }
 }
 
-/// The namespace in which an event may have freed something.
+async fn next_batch(watches: &mut Watches) -> Vec<((String, String), String)> {
+    match watches.ready_chunks(BATCH).next().await {
+        Some(batch) => batch,
+        // The server is stopping.
+        None => std::future::pending().await,
+    }
+}
+
+fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static, String>, Status> {
+    let events = client.backend().watch(group, plural)?;
+    let plural = if group.is_empty() { plural } else { "" }.to_owned();
+    Ok(events
+        .filter_map(move |event| std::future::ready(touched(&plural, &event)))
+        .boxed())
+}
+
+/// Watches what quotas count now, and nothing else. False while a resource is not served: its CRD may come later.
+fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watches) -> bool {
+    let quotas = reader.list("", QUOTAS, None);
+    let mut wanted: BTreeSet<_> = quotas.iter().flat_map(|quota| counted(quota)).collect();
+    wanted.extend(MEASURED.map(|plural| (String::new(), plural.to_owned())));
+    let needless: Vec<_> = watches
+        .keys()
+        .filter(|r| !wanted.contains(*r))
+        .cloned()
+        .collect();
+    for resource in needless {
+        watches.remove(&resource);
+    }
+    wanted.retain(|resource| !watches.contains_key(resource));
+    let mut all_served = true;
+    for (group, plural) in wanted {
+        match watch(client, &group, &plural) {
+            Ok(events) => drop(watches.insert((group, plural), events)),
+            Err(_) => all_served = false,
+        }
+    }
+    all_served
+}
+
+/// The namespace in which an event may have freed something; empty for all.
 fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     let (json, gone) = match event {
         RawEvent::Deleted { json } => (json, true),
         RawEvent::Applied { json } => (json, false),
-        RawEvent::Synced | RawEvent::Restarted => return None,
+        // Objects may have gone while nobody watched.
+        RawEvent::Synced => return Some(String::new()),
+        RawEvent::Restarted => return None,
     };
     // Most events are changes of objects that go on; a look at the text spares parsing them.
     let relevant = match plural {

@@ -1,5 +1,7 @@
 //! The usage of a whole namespace, counted from the watch caches: what a quota's status should say.
 
+use std::collections::BTreeSet;
+
 use api_machinery::{ObjectExt, Quantity};
 use serde_json::{Value, json};
 
@@ -18,6 +20,19 @@ pub(super) const MEASURED: [&str; 7] = [
     "resourcequotas",
 ];
 
+/// Group and plural of the resources that a quota limits by `count/…`.
+pub(super) fn counted(quota: &Value) -> BTreeSet<(String, String)> {
+    let names = quota["spec"]["hard"]
+        .as_object()
+        .into_iter()
+        .flat_map(|hard| hard.keys());
+    let names = names.filter_map(|name| name.strip_prefix("count/"));
+    let split = names.map(|name| name.split_once('.').unwrap_or((name, "")));
+    split
+        .map(|(plural, group)| (group.to_owned(), plural.to_owned()))
+        .collect()
+}
+
 /// What the namespace of `quota` uses of each resource that it limits.
 pub(super) fn usage(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
     let hard = quantities(quota.field(&["spec", "hard"]));
@@ -25,17 +40,8 @@ pub(super) fn usage(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
         .keys()
         .map(|name| (name.clone(), Quantity::ZERO))
         .collect();
-    let mut kinds: Vec<(String, String)> = MEASURED
-        .iter()
-        .map(|r| (String::new(), (*r).to_owned()))
-        .collect();
-    for name in hard.keys().filter_map(|name| name.strip_prefix("count/")) {
-        let (resource, group) = name.split_once('.').unwrap_or((name, ""));
-        let kind = (group.to_owned(), resource.to_owned());
-        if !kinds.contains(&kind) {
-            kinds.push(kind);
-        }
-    }
+    let mut kinds = counted(quota);
+    kinds.extend(MEASURED.map(|plural| (String::new(), plural.to_owned())));
     for (group, resource) in kinds {
         if !hard
             .keys()

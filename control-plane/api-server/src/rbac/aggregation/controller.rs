@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_client::{Client, RawEvent, User, Verb};
+use api_client::{Client, RawEvent, User, Verb, escape};
 use api_machinery::{ObjectExt, Status};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -12,6 +12,7 @@ use super::aggregated_rules;
 use crate::plugin::ObjectReader;
 use crate::rbac::policy::GROUP;
 
+const CONTROLLER: &str = "clusterrole-aggregation-controller";
 const PLURAL: &str = "clusterroles";
 /// Events that are taken together.
 const BATCH: usize = 256;
@@ -24,7 +25,7 @@ pub async fn aggregate_cluster_roles(
     client: Client,
     reader: Arc<dyn ObjectReader>,
 ) -> Result<(), Status> {
-    let client = client.as_user(User::controller("clusterrole-aggregation-controller"));
+    let client = client.as_user(User::controller(CONTROLLER));
     let mut events = client.backend().watch(GROUP, PLURAL)?.ready_chunks(BATCH);
     while let Some(batch) = events.next().await {
         let changed = batch
@@ -45,12 +46,13 @@ async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> Result<(), Sta
             continue;
         };
         // With the version that was read: a role that changed meanwhile comes again.
-        let patch =
-            json!({"metadata": {"resourceVersion": role.resource_version()}, "rules": rules});
-        let path = format!("/apis/{GROUP}/v1/{PLURAL}/{}", role.name());
+        let metadata = json!({"name": role.name(), "resourceVersion": role.resource_version()});
+        let patch = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole", "metadata": metadata, "rules": rules});
+        let name = escape(role.name());
+        let path = format!("/apis/{GROUP}/v1/{PLURAL}/{name}?fieldManager={CONTROLLER}&force=true");
         let body = Bytes::from(patch.to_string());
         match client
-            .raw(Verb::Patch, path, "application/merge-patch+json", body)
+            .raw(Verb::Patch, path, "application/apply-patch+yaml", body)
             .await
         {
             Err(status) if !status.is_conflict() && !status.is_not_found() => return Err(status),

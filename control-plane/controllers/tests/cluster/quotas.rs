@@ -1,0 +1,90 @@
+//! The API server's own controllers: a quota's status follows deletions of every kind, and roles are aggregated.
+
+use api_client::Verb;
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::ResourceQuota;
+use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use serde_json::json;
+
+use crate::fixture::Cluster;
+use crate::never;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_follows_deletions_of_kinds_that_come_after_it() {
+    const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
+    let cluster = Cluster::start().await;
+    let keeping = tokio::spawn(api_server::keep_quotas(
+        cluster.client.clone(),
+        cluster.reader(),
+    ));
+    let hard = json!({"count/cronjobs.batch": "5", "count/widgets.example.com": "5"});
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
+    cluster.create_in::<ResourceQuota>("default", quota).await;
+    let uses = async |expect: [&str; 2]| {
+        let holds = |quota: &ResourceQuota| {
+            let used = quota.status.iter().flat_map(|s| s.used.iter().flatten());
+            used.map(|(_, quantity)| quantity.0.as_str()).eq(expect)
+        };
+        cluster.eventually("default", "q", holds).await;
+    };
+    uses(["0", "0"]).await;
+
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let crd = json!({"metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
+        "names": {"kind": "Widget", "plural": "widgets"}, "versions": [version]}});
+    cluster.create::<CustomResourceDefinition>(crd).await;
+    let is_established = |crd: &CustomResourceDefinition| {
+        let mut conditions = crd
+            .status
+            .iter()
+            .flat_map(|s| s.conditions.iter().flatten());
+        conditions.any(|c| c.type_ == "Established" && c.status == "True")
+    };
+    cluster
+        .eventually("", "widgets.example.com", is_established)
+        .await;
+    let widget =
+        json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}});
+    let call = |verb, path: String, body: String| {
+        cluster
+            .client
+            .raw(verb, path, "application/json", body.into())
+    };
+    call(Verb::Post, WIDGETS.into(), widget.to_string())
+        .await
+        .expect("created");
+    cluster.create_in::<CronJob>("default", never()).await;
+    uses(["1", "1"]).await;
+
+    cluster.delete::<CronJob>("default", "never", None).await;
+    uses(["0", "1"]).await;
+    call(Verb::Delete, format!("{WIDGETS}/w"), String::new())
+        .await
+        .expect("deleted");
+    uses(["0", "0"]).await;
+    keeping.abort();
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn view_reads_metrics_without_the_role_that_metrics_server_brings_and_removes() {
+    let cluster = Cluster::start().await;
+    let keeping = api_server::aggregate_cluster_roles(cluster.client.clone(), cluster.reader());
+    let keeping = tokio::spawn(keeping);
+    let reads_metrics = |role: &ClusterRole| {
+        let mut groups = role
+            .rules
+            .iter()
+            .flatten()
+            .flat_map(|r| r.api_groups.iter().flatten());
+        groups.any(|group| group == "metrics.k8s.io")
+    };
+    cluster.eventually("", "view", reads_metrics).await;
+    let theirs = cluster
+        .client
+        .get::<ClusterRole>(None, "system:aggregated-metrics-reader");
+    assert!(theirs.await.is_err_and(|status| status.is_not_found()));
+    keeping.abort();
+    cluster.stop().await;
+}

@@ -1,0 +1,232 @@
+//! Controllers write through the same verbs and subresources as upstream's, so that policies, webhooks and audit rules see the
+//! same requests. Every test of this program fails on a write that is not in the table.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_client::{Backend, Call, Verb, WatchStream};
+use api_machinery::Status;
+use async_trait::async_trait;
+use bytes::Bytes;
+use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use crate::fixture::Cluster;
+use crate::{selector, template};
+
+/// Identity, verbs and resources, from the source of Kubernetes 1.36 (`pkg/controller`). Everybody may also record events.
+const UPSTREAM: &str = "
+attachdetach-controller create,delete volumeattachments
+attachdetach-controller patch nodes/status
+bootstrap-signer update configmaps
+certificate-controller create subjectaccessreviews
+certificate-controller delete certificatesigningrequests
+certificate-controller update certificatesigningrequests/approval,certificatesigningrequests/status
+cronjob-controller create,delete jobs
+cronjob-controller update cronjobs/status
+daemon-set-controller create,delete,patch pods
+daemon-set-controller create,delete,patch,update controllerrevisions
+daemon-set-controller update daemonsets/status
+deployment-controller create,delete,patch,update replicasets
+deployment-controller update deployments/status
+disruption-controller update poddisruptionbudgets/status,pods/status
+endpoint-controller create,delete,update endpoints
+endpointslice-controller create,delete,update endpointslices
+endpointslicemirroring-controller create,delete,update endpointslices
+ephemeral-volume-controller create persistentvolumeclaims
+generic-garbage-collector delete,patch *
+horizontal-pod-autoscaler update horizontalpodautoscalers/status,*/scale
+job-controller create,delete,patch pods
+job-controller update jobs/status
+kube-controller-manager delete,update secrets
+kube-controller-manager update serviceaccounts
+legacy-service-account-token-cleaner delete,patch secrets
+namespace-controller delete,deletecollection *
+namespace-controller update namespaces/finalize,namespaces/status
+node-controller delete pods
+node-controller patch nodes,pods/status
+node-controller update nodes/status,pods/status
+persistent-volume-binder create,delete persistentvolumes,pods
+persistent-volume-binder update persistentvolumeclaims,persistentvolumeclaims/status,persistentvolumes,persistentvolumes/status
+pod-garbage-collector delete pods
+pod-garbage-collector patch pods/status
+pv-protection-controller update persistentvolumes
+pvc-protection-controller update persistentvolumeclaims
+replicaset-controller create,delete,patch pods
+replicaset-controller update replicasets/status
+replication-controller create,delete,patch pods
+replication-controller update replicationcontrollers/status
+root-ca-cert-publisher create,update configmaps
+service-account-controller create serviceaccounts
+service-cidrs-controller patch servicecidrs,servicecidrs/status
+statefulset-controller create,delete,patch,update controllerrevisions,pods
+statefulset-controller create,update persistentvolumeclaims
+statefulset-controller update statefulsets/status
+token-cleaner delete secrets
+ttl-after-finished-controller delete jobs
+ttl-controller patch nodes
+validatingadmissionpolicy-status-controller patch validatingadmissionpolicies/status
+volumeattributesclass-protection-controller update volumeattributesclasses
+";
+/// Controllers that upstream does not have.
+const OWN: [&str; 2] = ["kubelet-serving-approver", "local-volume-provisioner"];
+
+/// Notes every write as `IDENTITY VERB RESOURCE[/SUBRESOURCE]`.
+pub struct Recorded {
+    backend: Arc<dyn Backend>,
+    writes: Mutex<BTreeSet<String>>,
+}
+
+impl Recorded {
+    pub fn new(backend: Arc<dyn Backend>) -> Arc<Self> {
+        let writes = Mutex::default();
+        Arc::new(Self { backend, writes })
+    }
+
+    pub fn assert_as_upstream(&self) {
+        let writes = self.writes.lock();
+        let others: Vec<_> = writes.iter().filter(|write| !is_upstreams(write)).collect();
+        assert!(others.is_empty(), "upstream does not write so: {others:#?}");
+    }
+}
+
+fn is_upstreams(write: &str) -> bool {
+    let words = |line: &'_ str| -> Vec<String> { line.split(' ').map(str::to_owned).collect() };
+    let write = words(write);
+    let any_kind = match write[2].split_once('/') {
+        Some((_, subresource)) => format!("*/{subresource}"),
+        None => "*".into(),
+    };
+    let allows = |row: Vec<String>| {
+        row[0] == write[0]
+            && row[1].split(',').any(|verb| verb == write[1])
+            && row[2].split(',').any(|r| r == write[2] || r == any_kind)
+    };
+    OWN.contains(&write[0].as_str()) || UPSTREAM.trim().lines().map(words).any(allows)
+}
+
+fn describe(call: &Call) -> Option<String> {
+    let path = call.path.split('?').next()?;
+    let version_ends = if path.starts_with("/api/") { 3 } else { 4 };
+    let mut segments: Vec<&str> = path.split('/').skip(version_ends).collect();
+    if matches!(segments[..], ["namespaces", _, next, ..] if next != "status" && next != "finalize")
+    {
+        segments.drain(..2);
+    }
+    let verb = match call.verb {
+        Verb::Get => return None,
+        Verb::Post => "create",
+        Verb::Put => "update",
+        Verb::Patch => "patch",
+        Verb::Delete if segments.len() == 1 => "deletecollection",
+        Verb::Delete => "delete",
+    };
+    let identity = call.user.name.rsplit(':').next()?;
+    match segments[..] {
+        ["events", ..] => None,
+        [resource, _, subresource, ..] => {
+            Some(format!("{identity} {verb} {resource}/{subresource}"))
+        }
+        _ => Some(format!("{identity} {verb} {}", segments[0])),
+    }
+}
+
+#[async_trait]
+impl Backend for Recorded {
+    async fn call(&self, call: Call) -> Result<Bytes, Status> {
+        self.writes.lock().extend(describe(&call));
+        self.backend.call(call).await
+    }
+
+    fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
+        self.backend.watch(group, plural)
+    }
+}
+
+/// What the audit log holds when upstream's kube-controller-manager runs the same steps.
+const AUDITED: &str = "
+deployment-controller create replicasets
+deployment-controller delete replicasets
+deployment-controller update deployments/status
+deployment-controller update replicasets
+job-controller create pods
+job-controller patch pods
+job-controller update jobs/status
+replicaset-controller create pods
+replicaset-controller delete pods
+replicaset-controller update replicasets/status
+statefulset-controller create controllerrevisions
+statefulset-controller create persistentvolumeclaims
+statefulset-controller create pods
+statefulset-controller delete controllerrevisions
+statefulset-controller delete pods
+statefulset-controller update statefulsets/status
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollout_a_job_and_a_stateful_set_leave_upstreams_audit_log() {
+    let cluster = Cluster::start().await;
+    let workload = |name| {
+        let spec = json!({"replicas": 2, "revisionHistoryLimit": 0, "selector": selector(name), "template": template(name, "one")});
+        json!({"metadata": {"name": name}, "spec": spec})
+    };
+    cluster
+        .create_in::<Deployment>("default", workload("web"))
+        .await;
+    let mut set = workload("db");
+    let claim =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    cluster.create_in::<StatefulSet>("default", set).await;
+    let mut once = template("once", "succeeds");
+    once["spec"]["restartPolicy"] = "Never".into();
+    let job = json!({"metadata": {"name": "once"}, "spec": {"template": once}});
+    cluster.create_in::<Job>("default", job).await;
+    let run = |image: &'static str| {
+        move |pods: &[Pod]| {
+            let specs = pods.iter().filter_map(|pod| pod.spec.as_ref());
+            let running = specs.filter(|spec| spec.containers[0].image.as_deref() == Some(image));
+            pods.len() == 5 && running.count() == 4
+        }
+    };
+    cluster.eventually_list("default", run("one")).await;
+
+    let second = |name| json!({"spec": {"template": template(name, "two")}});
+    cluster
+        .merge::<Deployment>("default", "web", second("web"))
+        .await;
+    cluster
+        .merge::<StatefulSet>("default", "db", second("db"))
+        .await;
+    cluster.eventually_list("default", run("two")).await;
+    cluster.eventually_count::<ReplicaSet>("default", 1).await;
+    cluster
+        .eventually_count::<ControllerRevision>("default", 1)
+        .await;
+    let completed = |job: &Job| {
+        job.status
+            .as_ref()
+            .is_some_and(|s| s.completion_time.is_some())
+    };
+    cluster.eventually("default", "once", completed).await;
+    let revised = |web: &Deployment| {
+        let mut annotations = web.metadata.annotations.iter().flatten();
+        annotations.any(|(key, value)| key == "deployment.kubernetes.io/revision" && value == "2")
+    };
+    let web = cluster.eventually("default", "web", revised).await;
+    assert_eq!(web.metadata.generation, Some(2), "the user's changes alone");
+
+    let writes = cluster.recorded.writes.lock().clone();
+    let workloads = ["deployment-", "job-", "replicaset-", "statefulset-"];
+    let writes = writes
+        .iter()
+        .filter(|write| workloads.iter().any(|w| write.starts_with(w)));
+    assert_eq!(
+        Vec::from_iter(writes),
+        Vec::from_iter(AUDITED.trim().lines())
+    );
+    cluster.stop().await;
+}
