@@ -42,6 +42,8 @@ pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 pub(crate) const PLURAL: &str = "apiservices";
 /// How often other servers are asked again what they serve.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// What callers in the process take of one response of an aggregated API.
+pub(crate) const RESPONSE_BYTES_LIMIT: usize = 32 << 20;
 /// Changes that are looked at together.
 const CHANGES_AT_ONCE: usize = 1024;
 
@@ -100,6 +102,13 @@ impl Aggregation {
             return None;
         }
         picture.remote.get(group)?.get(version).cloned()
+    }
+
+    /// Whether a path lies in a group and version that another server serves.
+    pub fn is_remote(&self, path: &str) -> bool {
+        let mut segments = path.strip_prefix("/apis/").unwrap_or_default().split('/');
+        let named = segments.next().zip(segments.next());
+        named.is_some_and(|(group, version)| self.remote(group, version).is_some())
     }
 
     /// Who answers a request, if it is not this server.

@@ -77,8 +77,12 @@ impl Backend for CoreBackend {
             fence: call.fence,
             upgrade: None,
         };
-        let answer = self.core()?.handle(request).await?;
-        succeeded(answer).await?.collect().await
+        let core = self.core()?;
+        let body = succeeded(core.handle(request).await?).await?;
+        match core.aggregation.is_remote(path) {
+            true => body.collect_within(aggregation::RESPONSE_BYTES_LIMIT).await,
+            false => body.collect().await,
+        }
     }
 
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {

@@ -10,7 +10,7 @@ mod trust;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_machinery::{Reason, Status};
+use api_machinery::{Reason, Status, decode_response};
 use bytes::Bytes;
 use http::header::{HOST, HeaderValue};
 use http::{Method, Request, StatusCode};
@@ -20,7 +20,7 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use crate::answer::{Answer, Context};
-use crate::body::{AnswerBody, RequestBody};
+use crate::body::{AnswerBody, BODY_BYTES_LIMIT, RequestBody};
 use crate::reach::{Reach, Stream, Target};
 
 pub(crate) use address::Allowed;
@@ -155,7 +155,7 @@ pub(crate) async fn succeeded(answer: Answer) -> Result<AnswerBody, Status> {
     if !answer.status.is_client_error() && !answer.status.is_server_error() {
         return Ok(answer.body);
     }
-    let text = answer.body.collect_within(PAGE_BYTES_LIMIT).await?;
+    let text = answer.body.collect_within(BODY_BYTES_LIMIT).await?;
     Err(refusal_in(answer.status, &text))
 }
 
@@ -175,11 +175,12 @@ async fn refusal(status: StatusCode, mut body: Incoming) -> Status {
 }
 
 fn refusal_in(status: StatusCode, text: &[u8]) -> Status {
-    if let Ok(status) = serde_json::from_slice::<Status>(text)
+    if let Ok(status) = decode_response::<Status>(text)
         && !status.message.is_empty()
     {
         return status;
     }
+    let text = &text[..text.len().min(REFUSAL_BYTES_LIMIT)];
     let text = String::from_utf8_lossy(text).trim().to_owned();
     let reason = match status.as_u16() {
         400 => Reason::BadRequest,

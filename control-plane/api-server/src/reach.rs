@@ -5,6 +5,7 @@
 
 mod client;
 mod dial;
+mod proxy;
 mod service;
 mod trust;
 mod tunnel;
@@ -26,6 +27,7 @@ use crate::plugin::ObjectReader;
 use tunnels::{Refusal, Tunnels};
 
 pub(crate) use client::{Connector, Location, cause};
+pub(crate) use proxy::ProxySettings;
 pub(crate) use service::is_address_of;
 pub(crate) use trust::{Trust, client_tls};
 pub(crate) use tunnel::{PATH as TUNNEL_PATH, accept};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api_machinery::{ObjectExt, OpenApiParts};
+use api_machinery::{ObjectExt, OpenApiParts, parse_json};
 use arc_swap::ArcSwapOption;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -186,7 +186,9 @@ impl Remote {
             }
             let body = Limited::new(answer.into_body(), DOCUMENT_BYTES_LIMIT);
             let body = body.collect().await.map_err(|error| error.to_string())?;
-            serde_json::from_slice(&body.to_bytes()).map_err(|error| format!("{path}: {error}"))
+            let parsed =
+                parse_json(&body.to_bytes()).map_err(|error| format!("{path}: {error}"))?;
+            Ok(parsed.value)
         };
         let asked = timeout(ASK_TIMEOUT, asked).await;
         asked.map_err(|_| format!("{path}: no answer in time"))?

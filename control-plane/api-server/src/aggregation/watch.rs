@@ -1,11 +1,12 @@
 //! Follows a resource of another server for callers in the process, as they follow this server's own: a list, then a watch
-//! from there on, and again when the watch cannot go on.
+//! from there on, and again when the watch cannot go on. Each object has the limits of a request, and is passed on
+//! without its `null`s.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{RawEvent, WatchStream};
-use api_machinery::{ObjectExt, ObjectMutExt, Status};
+use api_client::{RawEvent, WatchStream, escape};
+use api_machinery::{ListResponse, ObjectExt, ObjectMutExt, Status, parse_response};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, Method};
@@ -14,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::RESPONSE_BYTES_LIMIT;
 use super::remote::aggregator;
 use crate::answer::Request;
 use crate::body::{AnswerBody, RequestBody};
@@ -28,6 +30,10 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(500);
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 /// How long a whole list may take.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Objects that are asked for at once.
+const PAGE_LENGTH: usize = 500;
+/// Memory that all objects of a resource may take while they are listed.
+const LIST_BYTES_LIMIT: usize = 128 << 20;
 /// The longest event, in bytes.
 const EVENT_BYTES_LIMIT: usize = 16 << 20;
 
@@ -43,6 +49,39 @@ pub(crate) fn watch(core: Arc<Core>, group: &str, plural: &str) -> WatchStream {
     };
     tokio::spawn(follower.run());
     Box::pin(ReceiverStream::new(receiver))
+}
+
+/// All objects at one resourceVersion.
+#[derive(Default)]
+struct Listed {
+    objects: Vec<Bytes>,
+    bytes: usize,
+    resource_version: String,
+}
+
+impl Listed {
+    /// Returns the continue token.
+    fn add_page(&mut self, json: &[u8]) -> Result<String, Status> {
+        let page = ListResponse::parse(json).map_err(Status::internal_error)?;
+        for item in page.items {
+            // One bad object does not hide the others.
+            let Ok(mut object) = parse_response(item) else {
+                continue;
+            };
+            // In lists of Go's types each object leaves that to the list.
+            object.set(&["apiVersion"], page.api_version.as_str());
+            object.set(&["kind"], page.kind.trim_end_matches("List"));
+            let object = object.to_string();
+            self.bytes += object.capacity() + size_of::<Bytes>();
+            if self.bytes > LIST_BYTES_LIMIT {
+                let why = format!("the objects take more than {LIST_BYTES_LIMIT} bytes");
+                return Err(Status::internal_error(why));
+            }
+            self.objects.push(object.into());
+        }
+        self.resource_version = page.resource_version;
+        Ok(page.continue_token)
+    }
 }
 
 /// Nobody listens any more.
@@ -78,7 +117,7 @@ impl Follower {
                     heard
                 }
                 Err(status) => {
-                    tracing::debug!(path, %status, "another server's objects are not listed");
+                    tracing::warn!(path, %status, "failed to list the objects of an aggregated API");
                     // Who waits for all that exists does not wait for a server that is away.
                     match is_first {
                         true => self.tell(RawEvent::Synced).await,
@@ -111,34 +150,34 @@ impl Follower {
         format!("/apis/{group}/{version}/{plural}")
     }
 
-    async fn list(&self, path: &str) -> Result<Value, Status> {
-        let answer = self.ask(path, "").await?.collect().await?;
-        let list: Value = serde_json::from_slice(&answer).map_err(Status::internal_error)?;
-        match list.is_object() {
-            true => Ok(list),
-            false => Err(Status::internal_error("the answer is no list of objects")),
+    async fn list(&self, path: &str) -> Result<Listed, Status> {
+        let mut listed = Listed::default();
+        let mut query = format!("limit={PAGE_LENGTH}");
+        loop {
+            let page = self.ask(path, &query).await?;
+            let token = listed.add_page(&page.collect_within(RESPONSE_BYTES_LIMIT).await?)?;
+            if token.is_empty() {
+                return Ok(listed);
+            }
+            query = format!("limit={PAGE_LENGTH}&continue={}", escape(&token));
         }
     }
 
     /// Tells of all objects and then of changes, until the watch cannot be taken up again.
-    async fn follow(&self, path: &str, mut list: Value, is_first: bool) -> Result<(), Unheard> {
+    async fn follow(&self, path: &str, list: Listed, is_first: bool) -> Result<(), Unheard> {
         if !is_first {
             self.tell(RawEvent::Restarted).await?;
         }
-        let mut revision = list.resource_version().to_owned();
-        let api_version = list.api_version().to_owned();
-        let kind = list.kind().trim_end_matches("List").to_owned();
-        let items = list.get_mut("items").and_then(Value::as_array_mut);
-        for item in items.into_iter().flatten().filter(|i| i.is_object()) {
-            // In lists of Go's types each object leaves that to the list.
-            item.set(&["apiVersion"], api_version.as_str());
-            item.set(&["kind"], kind.as_str());
-            let json = Bytes::from(item.to_string());
+        let mut revision = list.resource_version;
+        for json in list.objects {
             self.tell(RawEvent::Applied { json }).await?;
         }
         self.tell(RawEvent::Synced).await?;
         loop {
-            let query = format!("watch=1&allowWatchBookmarks=true&resourceVersion={revision}");
+            let query = format!(
+                "watch=1&allowWatchBookmarks=true&resourceVersion={}",
+                escape(&revision)
+            );
             let Ok(AnswerBody::Stream(stream)) = self.ask(path, &query).await else {
                 return Ok(());
             };
@@ -149,8 +188,7 @@ impl Follower {
                     line = events.next() => line,
                     () = self.events.closed() => return Err(Unheard),
                 };
-                let Some(mut event) = line.and_then(|l| serde_json::from_slice::<Value>(&l).ok())
-                else {
+                let Some(mut event) = line.and_then(|l| parse_response(&l).ok()) else {
                     break;
                 };
                 let object = event.get_mut("object").map(Value::take);
@@ -209,4 +247,26 @@ fn lines(
             buffer.extend_from_slice(&stream.next().await?.ok()?);
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_add_up_within_the_limits() {
+        let mut listed = Listed::default();
+        let huge = format!(r#"{{"x": [{}0]}}"#, "0,".repeat(500_000));
+        let page = format!(
+            r#"{{"kind": "ThingList", "apiVersion": "a/v1", "metadata": {{"continue": "next"}},
+                "items": [{huge}, {{"metadata": null}}]}}"#
+        );
+        assert_eq!(listed.add_page(page.as_bytes()).expect("a page"), "next");
+        assert_eq!(listed.add_page(br#"{"items": null}"#).expect("a page"), "");
+        assert_eq!(listed.objects, [r#"{"apiVersion":"a/v1","kind":"Thing"}"#]);
+        listed.bytes = LIST_BYTES_LIMIT;
+        listed
+            .add_page(br#"{"items": [{}]}"#)
+            .expect_err("too much");
+    }
 }

@@ -6,12 +6,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_machinery::Status;
+use api_machinery::{Status, parse_response};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
@@ -140,7 +139,7 @@ impl Agents {
 async fn ask(source: Arc<dyn Source>, turns: Arc<Semaphore>, name: String, slot: Slot) {
     let _turn = turns.acquire().await;
     let figures = match timeout(ANSWER_LIMIT, source.summary(&name)).await {
-        Ok(Ok(body)) => match serde_json::from_slice::<Value>(&body) {
+        Ok(Ok(body)) => match parse_response(&body) {
             Ok(summary) => Some(Arc::new(NodeFigures::parse(&summary))),
             Err(error) => {
                 tracing::debug!(node = name, %error, "figures that are no JSON");

@@ -14,6 +14,7 @@ use http_body::Body;
 use hyper::rt::ReadBufCursor;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::proxy::{self, ProxyError, ProxySettings};
 use super::{Reach, Stream, Unreachable, dial, trust};
 use crate::forward::Allowed;
 
@@ -74,6 +76,7 @@ pub(crate) struct Connector {
     reach: Arc<Reach>,
     location: Arc<Location>,
     tls: Arc<ClientConfig>,
+    proxy: Option<Intercept>,
 }
 
 impl Connector {
@@ -83,7 +86,14 @@ impl Connector {
             reach,
             location: Arc::new(location),
             tls: Arc::new(tls),
+            proxy: None,
         }
+    }
+
+    /// Connects through the proxy that the settings name for this server, if any.
+    pub fn proxied(self, settings: &ProxySettings) -> Self {
+        let proxy = settings.proxy_for(&self.location);
+        Self { proxy, ..self }
     }
 
     /// An HTTP client that keeps its connections.
@@ -107,11 +117,11 @@ impl Connector {
     /// # Errors
     /// When nothing is ready behind a Service, or what is there is not reached or not trusted.
     pub async fn open(&self) -> Result<TlsStream<Stream>, Failure> {
-        let server = ServerName::try_from(self.location.server_name())?;
         let stream = match &*self.location {
-            Location::Host(host, port) => {
-                by_name(host.trim_matches(['[', ']']), *port, |_| true).await?
-            }
+            Location::Host(host, port) => match &self.proxy {
+                Some(proxy) => self.through(proxy).await?,
+                None => by_name(host.trim_matches(['[', ']']), *port, |_| true).await?,
+            },
             Location::Service {
                 namespace,
                 name,
@@ -126,6 +136,31 @@ impl Connector {
                 }
             },
         };
+        self.secure(stream, self.location.server_name()).await
+    }
+
+    async fn through(&self, proxy: &Intercept) -> Result<Stream, ProxyError> {
+        let url = proxy.uri();
+        let is_tls = match url.scheme_str().unwrap_or("http") {
+            "http" => false,
+            "https" => true,
+            other => return Err(ProxyError::Scheme(other.into())),
+        };
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+        let mut stream = by_name(host, port, |_| true)
+            .await
+            .map_err(ProxyError::unreachable)?;
+        if is_tls {
+            // As in Go, the webhook's CAs must vouch for the proxy too.
+            let secured = self.secure(stream, host.to_owned()).await;
+            stream = Box::new(secured.map_err(ProxyError::unreachable)?);
+        }
+        proxy::connect(stream, proxy, &self.location.authority()).await
+    }
+
+    async fn secure(&self, stream: Stream, name: String) -> Result<TlsStream<Stream>, Failure> {
+        let server = ServerName::try_from(name)?;
         let handshake = TlsConnector::from(self.tls.clone()).connect(server, stream);
         let shaken = timeout(HANDSHAKE_TIMEOUT, handshake).await;
         let shaken = shaken.map_err(|_| "net/http: TLS handshake timeout")?;

@@ -1,5 +1,7 @@
 //! TLS to what stands behind a Service: by whom it is vouched for, and by what this server shows itself.
 
+mod ca_leaf;
+
 use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -14,6 +16,7 @@ use rustls::{
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use crate::forward::any_server;
+use ca_leaf::CaLeaf;
 
 /// Whose certificates are good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +70,8 @@ static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 struct Vouched {
     chain: Arc<WebPkiServerVerifier>,
     named: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    provider: Arc<CryptoProvider>,
 }
 
 impl Vouched {
@@ -80,14 +85,20 @@ impl Vouched {
                 Arc::new(roots)
             }
         };
-        let chain = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+        let chain =
+            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let chain = chain.map_err(|_| match bundle.is_empty() {
             true => unverified("certificate signed by unknown authority"),
             false => {
                 "unable to load root certificates: unable to parse bytes as PEM block".to_owned()
             }
         })?;
-        Ok(Self { chain, named })
+        Ok(Self {
+            chain,
+            named,
+            roots,
+            provider,
+        })
     }
 
     /// Whether it is one of the bundle itself, for that name and now.
@@ -126,6 +137,12 @@ impl ServerCertVerifier for Vouched {
         );
         match judged {
             Err(_) if self.names(end_entity, server_name, now) => {
+                Ok(ServerCertVerified::assertion())
+            }
+            Err(error) => {
+                let leaf = CaLeaf::of(end_entity).ok_or(error)?;
+                let algorithms = self.provider.signature_verification_algorithms.all;
+                leaf.verify(&self.roots, intermediates, server_name, now, algorithms)?;
                 Ok(ServerCertVerified::assertion())
             }
             judged => judged,
@@ -183,9 +200,46 @@ fn unverified(reason: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    use rcgen::{
+        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    };
 
     use super::*;
+
+    #[test]
+    fn a_server_certificate_with_ca_true_passes_every_other_check() {
+        let params = |name: &str| {
+            let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params
+        };
+        let key = || KeyPair::generate().expect("key");
+        let ca_key = key();
+        let bundle = params("ca").self_signed(&ca_key).expect("a CA").pem();
+        let (ca, impostor) = (
+            Issuer::new(params("ca"), ca_key),
+            Issuer::new(params("ca"), key()),
+        );
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let vouched = Vouched::by(bundle.as_bytes(), provider).expect("a bundle");
+        let accepts = |params: CertificateParams, issuer: &Issuer<'_, KeyPair>| {
+            let certificate = params.signed_by(&key(), issuer).expect("signed");
+            let name = ServerName::try_from("hook").expect("a name");
+            let verified =
+                vouched.verify_server_cert(certificate.der(), &[], &name, &[], UnixTime::now());
+            verified.is_ok()
+        };
+        assert!(accepts(params("hook"), &ca));
+        assert!(!accepts(params("hook"), &impostor));
+        assert!(!accepts(params("other"), &ca));
+        let (mut expired, mut for_clients) = (params("hook"), params("hook"));
+        expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        for_clients.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        assert!(!accepts(expired, &ca) && !accepts(for_clients, &ca));
+    }
 
     #[test]
     fn a_certificate_of_the_bundle_is_good_for_its_names() {

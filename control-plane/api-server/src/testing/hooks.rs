@@ -26,7 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// What is answered to the `request` of a review: the `response` without its uid. Null never answers.
 type Answer = dyn Fn(&Value) -> Value + Send + Sync;
 
-/// A server that answers admission reviews.
+/// A server that answers admission reviews. It redirects `/moved/REST` to `/REST`.
 pub(crate) struct HookServer {
     pub address: SocketAddr,
     /// Base64 of the certificate, as a `caBundle` is written.
@@ -135,7 +135,18 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, hyper::Error> {
     seen.paths.lock().push(request.uri().to_string());
+    let moved = request
+        .uri()
+        .path()
+        .strip_prefix("/moved")
+        .map(str::to_owned);
     let body = request.into_body().collect().await?.to_bytes();
+    if let Some(rest) = moved {
+        let redirect = Response::builder()
+            .status(308)
+            .header(http::header::LOCATION, rest);
+        return Ok(redirect.body(Full::default()).expect("a redirect"));
+    }
     let mut review: Value = serde_json::from_slice(&body).expect("a review");
     let asked = review["request"].take();
     let mut response = answer(&asked);

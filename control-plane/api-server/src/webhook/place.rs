@@ -14,7 +14,7 @@ const DEFAULT_PORT: u16 = 443;
 pub(super) struct Place {
     /// None where neither URL nor Service is given.
     pub location: Option<Location>,
-    path: String,
+    pub path: String,
     /// PEM; empty for the system's CAs.
     pub ca_bundle: Vec<u8>,
 }
@@ -48,7 +48,8 @@ impl Place {
     }
 }
 
-fn of_url(url: &str) -> (Option<Location>, &str) {
+/// The host, and the path without its first slash.
+pub(super) fn of_url(url: &str) -> (Option<Location>, &str) {
     let Some(rest) = url.strip_prefix("https://") else {
         return (None, "");
     };

@@ -4,6 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::reach::tests::open_tunnel;
@@ -13,7 +15,11 @@ use crate::testing::hooks::{HookServer, allowed};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 fn servers() -> WebhookServers {
-    WebhookServers::new(Arc::new(Reach::new(Arc::new(Objects::default()))))
+    behind(ProxySettings::default())
+}
+
+fn behind(proxy: ProxySettings) -> WebhookServers {
+    WebhookServers::behind(proxy, Arc::new(Reach::new(Arc::new(Objects::default()))))
 }
 
 async fn post(servers: &WebhookServers, config: &Value) -> Result<Value, String> {
@@ -97,6 +103,69 @@ async fn a_service_leads_to_a_ready_endpoint() {
     objects.put("discovery.k8s.io", "endpointslices", slice);
     open_tunnel(&reach, "far", StatusCode::OK, Some(server.address)).await;
     call().await.expect("answered");
+}
+
+#[tokio::test]
+async fn redirects_are_followed_with_the_review_but_not_for_ever() {
+    let (server, other) = (
+        HookServer::start(|_| allowed()).await,
+        HookServer::start(|_| allowed()).await,
+    );
+    let bundle = [&server, &other].map(|s| STANDARD.decode(&s.ca_bundle).expect("base64"));
+    let at = |path: &str| {
+        let url = format!("https://{}{path}", server.address);
+        json!({"url": url, "caBundle": STANDARD.encode(bundle.concat())})
+    };
+    for path in [
+        "/moved/moved/x".to_owned(),
+        format!("/moved//{}/y", other.address),
+    ] {
+        let answer = post(&servers(), &at(&path)).await.expect("answered");
+        assert_eq!(answer["response"]["uid"], "u");
+    }
+    assert_eq!(other.paths(), ["/y"]);
+    let endless = post(&servers(), &at(&("/moved".repeat(10) + "/x"))).await;
+    assert!(
+        endless
+            .expect_err("too many")
+            .ends_with("stopped after 10 redirects")
+    );
+}
+
+#[tokio::test]
+async fn a_url_is_reached_through_the_proxy() {
+    let server = HookServer::start(|_| allowed()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let servers = behind(ProxySettings {
+        https_proxy: format!(
+            "http://me:secret@{}",
+            listener.local_addr().expect("address")
+        ),
+        no_proxy: String::new(),
+    });
+    let address = server.address;
+    tokio::spawn(async move {
+        for status in ["403 Forbidden", "200 OK"] {
+            let mut client = BufReader::new(listener.accept().await.expect("a client").0);
+            let mut head = String::new();
+            while client.read_line(&mut head).await.expect("a line") > 2 {}
+            assert!(head.starts_with("CONNECT hook.default.svc:443 "), "{head}");
+            assert!(head.contains(&STANDARD.encode("me:secret")), "{head}");
+            let response = format!("HTTP/1.1 {status}\r\n\r\n");
+            client
+                .write_all(response.as_bytes())
+                .await
+                .expect("written");
+            if status == "200 OK" {
+                let mut server = TcpStream::connect(address).await.expect("the webhook");
+                copy_bidirectional(&mut client, &mut server).await.ok();
+            }
+        }
+    });
+    let config = json!({"url": "https://hook.default.svc/x", "caBundle": server.ca_bundle});
+    let refused = post(&servers, &config).await.expect_err("refused");
+    assert!(refused.contains("CONNECT with 403 Forbidden"), "{refused}");
+    post(&servers, &config).await.expect("answered");
 }
 
 #[tokio::test]

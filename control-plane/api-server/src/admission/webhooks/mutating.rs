@@ -93,7 +93,7 @@ impl Place<'_> {
     fn annotate_patch(&self, write: &Attributes, key: &str, patch: &[u8]) {
         let key = format!("patch.webhook.admission.k8s.io/{key}");
         write.notes.annotate(Audited::Request, &key, || {
-            let patch: Value = serde_json::from_slice(patch).unwrap_or_default();
+            let patch = api_machinery::parse_json(patch).map_or(Value::Null, |parsed| parsed.value);
             self.annotation(json!({"patch": patch, "patchType": "JSONPatch"}))
         });
     }

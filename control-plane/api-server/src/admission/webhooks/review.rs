@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api_machinery::{Reason, Status, StatusDetails, go_quote};
+use api_machinery::{Reason, Status, StatusDetails, decode_response, go_quote};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
@@ -225,7 +225,7 @@ pub(super) fn verdict(
     mutating: bool,
     body: &[u8],
 ) -> Result<Verdict, String> {
-    let answer: Answer = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    let answer: Answer = decode_response(body).map_err(|error| error.to_string())?;
     let response = answer.response.ok_or("webhook response was absent")?;
     let patch = response.patch.map_or(Ok(Vec::new()), Patch::into_bytes)?;
     if version == ReviewVersion::V1 {
