@@ -315,7 +315,7 @@ mod tests {
         let container = |name: &str, cpu: Option<&str>| Container {
             name: name.into(),
             usage: cpu
-                .map(|cpu| ("cpu".to_owned(), cpu.to_owned()))
+                .map(|cpu| ("cpu".to_owned(), cpu.into()))
                 .into_iter()
                 .collect(),
         };
