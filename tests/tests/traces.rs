@@ -235,6 +235,10 @@ const MARKS: &[(&str, End)] = &[
         By("node/src/volumes/local/report.rs"),
     ),
     (
+        "local.xebec.io/used-volumes",
+        By("node/src/volumes/local/report.rs"),
+    ),
+    (
         "networking.k8s.io/service-cidr-finalizer",
         By("control-plane/controllers/src/service_cidr.rs"),
     ),

@@ -7,6 +7,7 @@ mod agent;
 mod capacity;
 mod choice;
 mod grow;
+mod orphaned;
 mod unused;
 
 use std::sync::Arc;

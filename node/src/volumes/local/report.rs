@@ -18,6 +18,10 @@ const ROOM: &str = "local.xebec.io/room";
 /// Volumes that no pod ever had, joined by commas. Nobody may know of them any more: a leader went down before it could write down
 /// what it had asked for.
 const UNUSED: &str = "local.xebec.io/unused-volumes";
+/// The other volumes as `HANDLE=NAMESPACE/CLAIM`, joined by commas. The leader warns of those without a PersistentVolume.
+const USED: &str = "local.xebec.io/used-volumes";
+/// A Node's annotations hold 256 KiB in all.
+const MAX_USED: usize = 400;
 /// How often the disk is looked at: images, logs and pods fill it as well.
 const LOOK_PERIOD: Duration = Duration::from_secs(60);
 /// Volumes come in groups, and are used at once: all that happens within this time is told together.
@@ -31,19 +35,22 @@ const LEAST_BYTES: u64 = 256 << 20;
 struct Report {
     room: u64,
     unused: String,
+    used: String,
 }
 
 /// Keeps the annotations true until `stop`.
 pub(crate) async fn keep_told(shared: std::sync::Arc<Shared>, stop: CancellationToken) {
     let volumes = shared.local_volumes.clone();
     let nodes: Api<NodeObject> = Api::all(shared.client.clone());
+    let mut own = shared.node.subscribe();
     let work = async {
         loop {
             let told = Report::read(shared.node.borrow().metadata.annotations.as_ref());
             let now = volumes.report().await;
             if now.is_news(told.as_ref()) {
                 let unused = Some(&now.unused).filter(|names| !names.is_empty());
-                let annotations = json!({ROOM: now.room.to_string(), UNUSED: unused});
+                let used = Some(&now.used).filter(|names| !names.is_empty());
+                let annotations = json!({ROOM: now.room.to_string(), UNUSED: unused, USED: used});
                 let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
                 let name = &shared.config.node_name;
                 match nodes.patch(name, &PatchParams::default(), &patch).await {
@@ -56,6 +63,8 @@ pub(crate) async fn keep_told(shared: std::sync::Arc<Shared>, stop: Cancellation
             }
             tokio::select! {
                 () = tokio::time::sleep(LOOK_PERIOD) => {}
+                // A restore takes the annotations back, or the whole Node.
+                Ok(()) = own.changed() => tokio::time::sleep(GATHER).await,
                 () = volumes.0.changed.notified() => tokio::time::sleep(GATHER).await,
             }
         }
@@ -73,16 +82,18 @@ impl LocalVolumes {
 
 impl Node {
     fn report(&self) -> Report {
-        let all = self.folders.all();
-        let mut unused: Vec<String> = all
-            .into_iter()
-            .filter(|(_, description)| !description.used)
-            .map(|(handle, _)| handle)
+        let mut all = self.folders.all();
+        all.sort_by(|a, b| a.0.cmp(&b.0));
+        let (used, unused): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, volume)| volume.used);
+        let unused: Vec<_> = unused.into_iter().map(|(handle, _)| handle).collect();
+        let used = used.iter().take(MAX_USED);
+        let used: Vec<_> = used
+            .map(|(handle, volume)| format!("{handle}={}", volume.claim))
             .collect();
-        unused.sort();
         Report {
             room: self.disk().map_or(0, |disk| self.keep.room(disk)),
             unused: unused.join(","),
+            used: used.join(","),
         }
     }
 }
@@ -93,6 +104,7 @@ impl Report {
         Some(Report {
             room: annotations.get(ROOM)?.parse().ok()?,
             unused: annotations.get(UNUSED).cloned().unwrap_or_default(),
+            used: annotations.get(USED).cloned().unwrap_or_default(),
         })
     }
 
@@ -102,6 +114,7 @@ impl Report {
             let change = self.room.abs_diff(told.room);
             let runs_out = (self.room == 0) != (told.room == 0);
             self.unused != told.unused
+                || self.used != told.used
                 || runs_out
                 || change >= LEAST_BYTES.max(told.room / LEAST_SHARE)
         })
@@ -119,6 +132,7 @@ mod tests {
         let report = |room, unused: &str| Report {
             room,
             unused: unused.into(),
+            used: String::new(),
         };
         let check = |now: Report, told: Option<Report>, expect| {
             assert_eq!(now.is_news(told.as_ref()), expect, "{now:?} {told:?}");

@@ -11,6 +11,7 @@ use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use sha2::{Digest, Sha256};
 
+use super::orphaned::Orphaned;
 use super::{HOSTNAME, NAME, unused};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
@@ -54,6 +55,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         classes,
         capacities,
         claims: context.informer::<PersistentVolumeClaim>(),
+        orphaned: Orphaned::new(context, queue),
     })
 }
 
@@ -63,12 +65,14 @@ struct Capacity {
     classes: Informer<StorageClass>,
     capacities: Informer<CSIStorageCapacity>,
     claims: Informer<PersistentVolumeClaim>,
+    orphaned: Orphaned,
 }
 
 #[async_trait]
 impl Controller for Capacity {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let node = self.nodes.get(key);
+        self.orphaned.warn(key, node.as_ref());
         let wanted = node.as_ref().map(|node| self.wanted(node));
         let wanted = wanted.unwrap_or_default();
         let there = self.capacities.by_index(BY_HOST, &key.name);

@@ -1,0 +1,115 @@
+//! Volumes with data that no PersistentVolume stands for: younger than a restored snapshot, or retained and forgotten. They take
+//! space, so their Node gets a warning. Nothing is deleted.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_client::{EventRecorder, EventType, Informer, ObjectKey};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{handle_of, node_of};
+use crate::context::{Context, Queue};
+use crate::support::Meta;
+
+/// Where agents name the volumes that a pod has had: `HANDLE=NAMESPACE/CLAIM`, joined by commas.
+const USED: &str = "local.xebec.io/used-volumes";
+/// Index: the node of every local volume.
+const BY_NODE: &str = "local volumes by node";
+/// An agent names a deleted volume for a moment longer.
+const GRACE: Duration = Duration::from_secs(5);
+/// Events expire after an hour.
+const REPEAT: Duration = Duration::from_secs(1800);
+/// An event's message holds 1 KiB.
+const MAX_NAMED: usize = 8;
+
+pub(super) struct Orphaned {
+    volumes: Informer<PersistentVolume>,
+    recorder: EventRecorder,
+    queue: Queue,
+    /// By node: the warning, and when it is due.
+    due: Mutex<HashMap<String, (String, Instant)>>,
+}
+
+impl Orphaned {
+    /// `queue` has the keys of nodes.
+    pub(super) fn new(context: &Context, queue: &Queue) -> Self {
+        let volumes = context.informer::<PersistentVolume>();
+        volumes.add_index(BY_NODE, |volume| {
+            node_of(volume).map(str::to_owned).into_iter().collect()
+        });
+        let keys = queue.clone();
+        volumes.on_change(move |change| {
+            if let Some(node) = node_of(change.object()) {
+                keys.add(ObjectKey::new("", node));
+            }
+        });
+        Self {
+            volumes,
+            recorder: context.recorder.clone(),
+            queue: queue.clone(),
+            due: Mutex::default(),
+        }
+    }
+
+    pub(super) fn warn(&self, key: &ObjectKey, node: Option<&Arc<Node>>) {
+        let volumes = self.volumes.by_index(BY_NODE, &key.name);
+        let known: HashSet<&str> = volumes.iter().map(|volume| handle_of(volume)).collect();
+        let message = node.and_then(|node| warning(node.annotation(USED)?, &known));
+        let (name, now) = (key.name.to_string(), Instant::now());
+        let mut due = self.due.lock();
+        let (Some(node), Some(message)) = (node, message) else {
+            due.remove(&name);
+            return;
+        };
+        let before = due.get(&name).filter(|(known, _)| *known == message);
+        let mut at = before.map_or(now + GRACE, |(_, at)| *at);
+        if at <= now {
+            self.recorder
+                .record(node, EventType::Warning, "OrphanedVolume", message.clone());
+            at = now + REPEAT;
+        }
+        due.insert(name, (message, at));
+        self.queue.add_after(key.clone(), at - now);
+    }
+}
+
+fn warning(used: &str, known: &HashSet<&str>) -> Option<String> {
+    let all = used.split(',').filter_map(|entry| entry.split_once('='));
+    let orphaned: Vec<_> = all.filter(|(handle, _)| !known.contains(handle)).collect();
+    let named = orphaned.iter().take(MAX_NAMED);
+    let mut named: Vec<_> = named
+        .map(|(handle, claim)| format!("{handle} (claim {claim})"))
+        .collect();
+    if orphaned.len() > MAX_NAMED {
+        named.push(format!("and {} more", orphaned.len() - MAX_NAMED));
+    }
+    (!named.is_empty()).then(|| {
+        format!(
+            "Local volumes have no PersistentVolume: {}. Create one to use the data again, or delete \
+             DATA_DIR/agent/storage/VOLUME on the node to free the space (docs/volumes.md)",
+            named.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_volumes_that_nothing_stands_for_are_named() {
+        let known = HashSet::from(["pvc-1"]);
+        assert_eq!(warning("", &known), None);
+        assert_eq!(warning("pvc-1=default/a", &known), None);
+        let one = warning("pvc-1=default/a,pvc-2=default/b", &known).unwrap();
+        assert!(
+            one.contains("PersistentVolume: pvc-2 (claim default/b). "),
+            "{one}"
+        );
+        let many = warning(&"pvc-2=default/b,".repeat(10), &known).unwrap();
+        assert!(many.contains(", and 2 more. "), "{many}");
+    }
+}
