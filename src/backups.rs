@@ -9,11 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use control_plane::Schedule;
 use futures::TryStreamExt;
+use health::Health;
 use jiff::Timestamp;
 use raft_store::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
 
 pub use file::save;
 use folder::Folder;
@@ -23,7 +25,7 @@ use crate::cli::snapshot::ScheduleArgs;
 /// The wait after a snapshot that failed, unless the next one is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
 /// Timers follow neither a clock that is set nor a machine that sleeps.
-const LONGEST_WAIT: Duration = Duration::from_secs(600);
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// A snapshot leaves this much of its disk free: the store may share it.
 const SPARE_BYTES: u64 = 256 << 20;
 
@@ -43,6 +45,7 @@ pub fn schedule(
     store: &Store,
     server: &Path,
     name: &str,
+    health: &Health,
 ) -> Option<(watch::Receiver<Report>, impl Future<Output = ()> + use<>)> {
     let folder = Folder {
         path: args
@@ -53,12 +56,18 @@ pub fn schedule(
         retention: args.etcd_snapshot_retention,
     };
     let (sender, report) = watch::channel(Report::default());
-    let work = run(
-        args.etcd_snapshot_schedule_cron.clone(),
-        folder,
-        store.clone(),
-        sender,
-    );
+    let (schedule, store) = (args.etcd_snapshot_schedule_cron.clone(), store.clone());
+    let start = move || {
+        run(
+            schedule.clone(),
+            folder.clone(),
+            store.clone(),
+            sender.clone(),
+        )
+    };
+    // A snapshot that fails is in the report, and leaves the master ready.
+    let check = health.check("snapshot-schedule", api_server::TASK_FIX);
+    let work = check.keep_running(CancellationToken::new(), start);
     (!args.etcd_disable_snapshots).then_some((report, work))
 }
 
@@ -67,9 +76,11 @@ async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Se
     report.send_modify(|report| report.last_good = last_good);
     // One that was missed while the master was down is due at once.
     let mut next = schedule.after(last_good.unwrap_or(Timestamp::MAX).min(Timestamp::now()));
-    while let Some(due) = next {
+    while let Some(mut due) = next {
         while let Ok(left) = Duration::try_from(due.duration_since(Timestamp::now())) {
             tokio::time::sleep(left.min(LONGEST_WAIT)).await;
+            // The clock may have been set back.
+            due = due.min(schedule.after(Timestamp::now()).unwrap_or(due));
         }
         let error = take(&folder, &store, &report).await.err();
         let error = error.map(|error| format!("{error:#}"));
@@ -80,6 +91,7 @@ async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Se
         }
         report.send_modify(|report| report.error = error);
     }
+    std::future::pending().await
 }
 
 async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) -> Result<()> {
@@ -104,7 +116,7 @@ async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) ->
     let status = save(&file, snapshot.err_into()).await?;
     tracing::info!(file = %file.display(), revision = status.revision, "saved a snapshot");
     report.send_modify(|report| report.last_good = Some(now));
-    aside(folder, move |folder| folder.prune(&file)).await
+    aside(folder, move |folder| folder.prune(now)).await
 }
 
 /// The folder may be on a network, and slow.

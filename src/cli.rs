@@ -13,6 +13,7 @@ pub mod node_agent;
 pub mod node_loss;
 mod parse;
 pub mod peers;
+pub mod recovery;
 pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
@@ -81,6 +82,11 @@ pub enum Command {
     Member(MemberArgs),
     /// Save, check and restore backups of the datastore.
     Snapshot(snapshot::SnapshotArgs),
+    /// Restore the cluster from a snapshot, reset it to this master, or rejoin it.
+    ///
+    /// On an installed master each of them stops the service, acts, starts it and waits until it is ready. Any other master
+    /// must be stopped first. Volumes, token and snapshots stay; what is replaced is kept in DATA_DIR/server/replaced.
+    Cluster(recovery::RecoveryArgs),
     /// Show and change the keys that encrypt Secrets in the datastore.
     SecretsEncrypt(secrets_encrypt::SecretsEncryptArgs),
     /// Show and change the cluster's CA, its service-account key and the masters' certificates.
@@ -134,8 +140,7 @@ pub struct ServerArgs {
     /// (DATA_DIR/server/token). Better given in the environment than here.
     #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// After the loss of a majority of the masters: makes this master's data a cluster of one, and ends. The other masters cannot
-    /// come back; join them, or new ones, after a start without this flag.
+    /// Does what `xebec cluster reset` does to a stopped master, and ends.
     #[arg(long)]
     pub cluster_reset: bool,
     /// Addresses of pods; each node gets a /24 of it [default: the cluster's, or 10.42.0.0/16].

@@ -6,8 +6,10 @@ mod check;
 mod cluster;
 mod halt;
 mod install;
+mod local_master;
 mod manual;
 mod member;
+mod recovery;
 mod secrets_encrypt;
 mod server;
 mod snapshot;
@@ -36,6 +38,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Member(args) => runtime()?.block_on(member::run(args)),
         Command::Store(args) => runtime()?.block_on(store::run(*args)),
         Command::Snapshot(args) => runtime()?.block_on(snapshot::run(args)),
+        Command::Cluster(args) => runtime()?.block_on(recovery::run(args)),
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),

@@ -7,11 +7,15 @@ mod certificates;
 mod endpoint;
 mod join;
 mod kept;
+mod left_out;
 mod life;
 mod member;
+mod rejoin;
+mod reset;
 mod seal;
 mod server_token;
 mod settings;
+mod staging;
 mod versions;
 
 pub use bundle::complete as complete_take_over;
@@ -19,8 +23,11 @@ pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use endpoint::Masters;
 pub use join::begin;
 pub use kept::{adopt, follow as follow_keys, keep_bundle};
+pub use left_out::{LeftOut, present_reset, successor};
 pub use life::{follow as follow_signs, keep_sign};
-pub use member::{Member, await_majority, open, removed, reset, warn_about_two};
+pub use member::{Member, await_majority, ended, open, reset, warn_about_two};
+pub use rejoin::request as request_rejoin;
+pub use reset::{Restore, reset as reset_store};
 pub use settings::ClusterSettings;
 pub use versions::Versions;
 

@@ -42,6 +42,8 @@ fn settings(config: &ControlPlaneConfig, ca_pem: &str) -> ConfigMap {
         ("service-cidr", config.service_cidr.clone()),
         ("cluster-dns", config.cluster_dns.to_string()),
         ("cluster-domain", config.cluster_domain.clone()),
+        // By its change an agent tells a Node that a restore has lost from one that was deleted.
+        ("store-cluster-id", format!("{:x}", config.store_cluster_id)),
         // Agents follow it when it is changed.
         ("cluster-ca", ca_pem.to_owned()),
     ];

@@ -47,6 +47,8 @@ pub struct ControlPlaneConfig {
     pub default_tolerations: DefaultTolerations,
     /// `gitVersion` of `/version`.
     pub version: String,
+    /// The cluster id of the store, which every restore and reset changes; 0 before the store is open.
+    pub store_cluster_id: u64,
     /// The checks of this master; its node has its own.
     pub health: Health,
 }

@@ -206,11 +206,11 @@ impl DataDir {
     /// Makes the directory another member's: with the state in [`DataDir::next_state`], which is durable, and with
     /// the log in [`DataDir::next_log`], likewise. To be called while neither is open; open the directory again
     /// afterwards.
-    pub fn adopt_identity(self, cluster_id: u64, member_id: u64) -> io::Result<()> {
+    pub fn adopt_identity(self, new: Identity) -> io::Result<()> {
         let mut next = *self.current.lock();
-        next.cluster_id = cluster_id;
-        next.member_id = member_id;
-        next.incarnation = rand::rng().random_range(1..u64::MAX);
+        next.cluster_id = new.cluster_id;
+        next.member_id = new.member_id;
+        next.incarnation = new.incarnation;
         next.state_generation += 1;
         next.log_generation += 1;
         write_identity(&self.path, &next)
@@ -410,7 +410,7 @@ mod tests {
             (path.join("state.1"), false)
         );
         make("state.2");
-        third.adopt_identity(70, 80).unwrap();
+        third.adopt_identity(Identity::new(70, 80)).unwrap();
         let fourth = open(path, Some(70)).unwrap();
         assert_eq!(fourth.identity.member_id, 80);
         assert_eq!(

@@ -95,6 +95,22 @@ impl Engine {
         })
     }
 
+    /// Opens the database as it was last flushed, and writes nothing.
+    pub fn open_read_only(path: &Path) -> Result<Self, EngineError> {
+        let mut options = Options::default();
+        options.set_max_open_files(256);
+        let families = Family::ALL.map(Family::name);
+        Ok(Self {
+            db: DB::open_cf_for_read_only(&options, path, families, false).map_err(failed)?,
+            write_options: WriteOptions::default(),
+            block_cache_bytes: 0,
+            directory: Directory {
+                path: path.to_owned(),
+                retired: AtomicBool::new(false),
+            },
+        })
+    }
+
     /// The size of the block cache it was opened with.
     pub fn block_cache_bytes(&self) -> usize {
         self.block_cache_bytes

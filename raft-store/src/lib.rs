@@ -36,7 +36,10 @@ pub use descriptors::place_for;
 pub use error::{Code, Error, WatchError};
 pub use metrics::Metrics;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
-pub use refound::{RestoreError, RestoreOptions, force_new_cluster, restore, snapshot_status};
+pub use refound::{
+    NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, force_new_cluster,
+    restore, snapshot_status,
+};
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, Room, Store};
 pub use types::*;

@@ -3,6 +3,8 @@
 //! Cluster and members get new ids, so that no member of the old cluster can join or be joined. Everything is built
 //! aside and put in place by one rename: a crash leaves what was there before, or all of the new.
 
+mod stopped;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,15 +14,17 @@ use sha2::{Digest, Sha256};
 use crate::config::OpenError;
 use crate::data_dir::DataDir;
 use crate::engine::Engine;
-use crate::log::{LogStorage, Offline};
+use crate::log::LogStorage;
 use crate::mvcc::alarm;
-use crate::mvcc::apply::{Answer, Effects, Mvcc};
+use crate::mvcc::apply::Mvcc;
 use crate::mvcc::engine::{EngineError, WriteSet};
 use crate::raft::{
-    LogId, MemberInfo, Membership, Payload, StoredMembership, load_applied, log_id, save_applied,
+    LogId, MemberInfo, Membership, StoredMembership, list_members, log_id, save_applied,
 };
 use crate::snapshot::{self, SnapshotError, Summary};
 use crate::{SnapshotStatus, limits};
+
+pub use stopped::{NewCluster, Predecessor, StoppedMember, force_new_cluster};
 
 /// Why a cluster could not be founded anew.
 #[derive(Debug, thiserror::Error)]
@@ -218,6 +222,11 @@ fn build(
     }
     let mut writes = WriteSet::default();
     mvcc.save(&mut writes);
+    let predecessor = Predecessor {
+        cluster_id: summary.header.cluster_id,
+        members: list_members(summary.header.membership.membership()),
+    };
+    predecessor.save(&mut writes);
     adopt_members(&engine, &mut writes, applied, members.collect())?;
     LogStorage::found(&data_dir.log(), own, applied)?;
     Ok(())
@@ -242,110 +251,4 @@ fn adopt_members(
     alarm::clear(engine, writes)?;
     engine.commit(writes)?;
     engine.flush()
-}
-
-/// Makes a surviving member's data a new cluster of one, with new ids. Everything that is in its log is kept, also
-/// what it does not know to be committed: it may have been acknowledged. Whether there was anything to do; a member
-/// that is alone already is left as it is.
-pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
-    if !path.is_dir() {
-        return Err(RestoreError::NoMember(path.to_owned()));
-    }
-    let data_dir =
-        DataDir::open_existing(path)?.ok_or_else(|| RestoreError::NoMember(path.to_owned()))?;
-    let failed = |source| RestoreError::Io {
-        path: path.to_owned(),
-        source,
-    };
-    let old = data_dir.identity.member_id;
-    let engine = Engine::open(&data_dir.state(), limits::BLOCK_CACHE_BYTES)?;
-    let mut log = LogStorage::open_offline(&data_dir.log(), old)?;
-    let (applied, stored) = load_applied(&engine)?;
-    let members = newest_membership(&mut log, applied, stored).map_err(failed)?;
-    if members.nodes().map(|(id, _)| *id).eq([old]) {
-        return Ok(false);
-    }
-    let info = members.get_node(&old).cloned().unwrap_or_default();
-    let info = MemberInfo {
-        becomes_voter: false,
-        incarnation: 0,
-        ..info
-    };
-    let next = data_dir.next_state().map_err(failed)?;
-    engine.copy_to(&next)?;
-    drop(engine);
-    let engine = Engine::open(&next, limits::BLOCK_CACHE_BYTES)?;
-    let last = replay(&engine, &mut log, applied).map_err(failed)?;
-    let term = log.term().max(last.leader_id.term);
-    drop(log);
-    let mut random = rand::rng();
-    let (cluster, member) = {
-        use rand::Rng;
-        (
-            random.random_range(1..u64::MAX),
-            random.random_range(1..u64::MAX),
-        )
-    };
-    let mut writes = WriteSet::default();
-    adopt_members(&engine, &mut writes, last, BTreeMap::from([(member, info)]))?;
-    drop(engine);
-    let vote = log_id(term, last.index);
-    LogStorage::found(&data_dir.next_log().map_err(failed)?, member, vote)?;
-    data_dir.adopt_identity(cluster, member).map_err(failed)?;
-    tracing::warn!(
-        cluster = format!("{cluster:x}"),
-        member = format!("{member:x}"),
-        revision_of_entry = last.index,
-        "made a new cluster of one from this member's data; members of the old one cannot join it"
-    );
-    Ok(true)
-}
-
-/// The members as the newest entry has them, committed or not.
-fn newest_membership(
-    log: &mut Offline,
-    applied: Option<LogId>,
-    stored: StoredMembership,
-) -> std::io::Result<Membership> {
-    let mut newest = stored.membership().clone();
-    log.read_after(applied, &mut |entry| {
-        if let Payload::Membership(membership) = entry.payload {
-            newest = membership;
-        }
-        Ok(())
-    })?;
-    Ok(newest)
-}
-
-/// Applies all that the log holds; the id of its last entry.
-fn replay(engine: &Engine, log: &mut Offline, applied: Option<LogId>) -> std::io::Result<LogId> {
-    let failed = |error: EngineError| std::io::Error::other(error);
-    let mut mvcc = Mvcc::load(engine).map_err(failed)?;
-    let mut last = applied;
-    let mut writes = WriteSet::default();
-    log.read_after(applied, &mut |entry| {
-        last = Some(entry.log_id);
-        let Payload::Normal(proposal) = entry.payload else {
-            return Ok(());
-        };
-        for command in proposal.into_batch().commands {
-            let (term, mut effects) = (entry.log_id.leader_id.term, Effects::default());
-            // Refusals are answers, too.
-            let _ = mvcc
-                .apply(
-                    engine,
-                    &mut writes,
-                    &mut effects,
-                    term,
-                    command,
-                    Answer::Unwanted,
-                )
-                .map_err(failed)?;
-        }
-        mvcc.save(&mut writes);
-        engine.commit(&writes).map_err(failed)?;
-        writes.clear();
-        Ok(())
-    })?;
-    last.ok_or_else(|| std::io::Error::other("the member holds no state"))
 }

@@ -1,6 +1,6 @@
 //! The folder of a master's snapshots. Other masters and clusters may share it: each touches only the files with its own prefix.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use atomic_file::DRAFT;
@@ -57,16 +57,16 @@ impl Folder {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Removes the oldest. `latest` stays, also if a wrong clock has given others later names.
-    pub fn prune(&self, latest: &Path) -> Result<()> {
+    /// Removes the oldest. The one of `latest` stays; those that a wrong clock has dated later go first.
+    pub fn prune(&self, latest: Timestamp) -> Result<()> {
         let Some(others) = self.retention.checked_sub(1) else {
             return Ok(());
         };
-        let files = self
-            .list("")?
-            .into_iter()
-            .filter(|(_, file)| file != latest);
+        let mut files = self.list("")?;
+        files.retain(|(_, file)| *file != self.file(latest));
+        files.sort_by_key(|(taken, _)| *taken > latest);
         files
+            .into_iter()
             .skip(others)
             .try_for_each(|(_, file)| Ok(atomic_file::remove(&file)?))
     }
@@ -78,9 +78,12 @@ mod tests {
 
     #[test]
     fn only_our_oldest_go() {
-        for (retention, latest, expect) in
-            [(2, 4, &[4, 3][..]), (2, 1, &[4, 1]), (0, 4, &[4, 3, 2, 1])]
-        {
+        for (retention, latest, expect) in [
+            (2, 4, &[4, 3][..]),
+            (2, 1, &[4, 1]),
+            (2, 3, &[3, 2]),
+            (0, 4, &[4, 3, 2, 1]),
+        ] {
             let directory = tempfile::tempdir().unwrap();
             let folder = |prefix: &str| Folder {
                 path: directory.path().to_owned(),
@@ -93,7 +96,7 @@ mod tests {
                 std::fs::write(ours.file(at(second)), "damaged").unwrap();
                 std::fs::write(theirs.file(at(second)), "").unwrap();
             }
-            ours.prune(&ours.file(at(latest))).unwrap();
+            ours.prune(at(latest)).unwrap();
             let left: Vec<_> = ours
                 .list("")
                 .unwrap()

@@ -42,11 +42,13 @@ pub struct SnapshotArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum SnapshotCommand {
-    /// Save the state of a running member to a file. The store goes on meanwhile.
+    /// Save the state of the master on this machine, or of the member at --endpoints, to a file. The store goes on meanwhile.
     Save(SaveArgs),
     /// Check a snapshot file and show what is in it.
     Status(FileStatusArgs),
-    /// Make the data directory of a member of a new cluster from a snapshot file.
+    /// Make the data directory of a member of a new cluster from a snapshot file, as etcdutl does.
+    ///
+    /// For a master, use `xebec cluster restore`.
     ///
     /// Each member of the new cluster restores the same file with the same --initial-cluster and
     /// --initial-cluster-token. Cluster and members get new ids: members of the old cluster cannot join.
@@ -55,11 +57,14 @@ pub enum SnapshotCommand {
 
 #[derive(Args, Debug, Clone)]
 pub struct SaveArgs {
-    /// Where to; replaced if it is there already.
-    pub file: PathBuf,
-    /// The member to save from: exactly one.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:2379")]
-    pub endpoints: String,
+    /// Where to; replaced if it is there already [default: on-demand-TIME.snapshot in the master's folder of snapshots].
+    pub file: Option<PathBuf>,
+    /// Data directory of the master to save from [default: the installed service's, or /var/lib/xebec].
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["endpoints", "cacert", "cert"])]
+    pub data_dir: Option<PathBuf>,
+    /// The member to save from: exactly one [default: the master on this machine, or http://127.0.0.1:2379].
+    #[arg(long, value_name = "URL", requires = "file")]
+    pub endpoints: Option<String>,
     /// CA of the member's certificate.
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,

@@ -117,7 +117,7 @@ fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
     if let Role::Server(server) = role {
         ensure!(
             !server.cluster_reset,
-            "--cluster-reset runs once: stop the service and give it to `xebec server`"
+            "--cluster-reset runs once: use `xebec cluster reset`"
         );
     }
     match DataDisk::new(service, Some(&service.config_file()), role.data_dir()).check() {
@@ -223,7 +223,7 @@ fn provide_images(data_dir: &Path) -> Result<()> {
 }
 
 /// Starts the service anew, and waits until it is ready or has ended.
-async fn start(service: Service) -> Result<()> {
+pub(super) async fn start(service: Service) -> Result<()> {
     let (name, before) = (service.name(), service.property("InvocationID")?);
     println!("Starting {name}.");
     service.control(&["restart", "--no-block"])?;

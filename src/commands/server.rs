@@ -41,6 +41,7 @@ struct Identified {
     health: Health,
     /// Those of its node, which are no reason to send API requests elsewhere.
     node_health: Health,
+    left_out: masters::LeftOut,
 }
 
 /// Why a master that runs stops without an error.
@@ -83,6 +84,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         node_ip: args.node_ip.unwrap_or(advertise_address),
         health,
         node_health,
+        left_out: masters::LeftOut::default(),
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
@@ -108,7 +110,7 @@ async fn serve(
     let lifetime = Lifetime::default();
     let begun = tokio::select! {
         begun = start(args, identified, server, opened, &lifetime) => begun.map_err(Err),
-        why = store.ended() => Err(Err(masters::removed(server, &why))),
+        why = masters::ended(&store, server, &identified.left_out) => Err(Err(why)),
         () = &mut moved => Err(Ok(End::NewAddress)),
         () = signals.received() => Err(Ok(End::Signal)),
     };
@@ -129,7 +131,7 @@ async fn serve(
 
     let outcome = tokio::select! {
         () = signals.received() => Ok(End::Signal),
-        why = store.ended() => Err(masters::removed(server, &why)),
+        why = masters::ended(&store, server, &identified.left_out) => Err(why),
         () = &mut moved => Ok(End::NewAddress),
     };
     tracing::info!("stopping; a second signal stops at once");
@@ -169,11 +171,12 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
         advertise_address: identified.advertise_address,
         peer_port: args.store_peer_port,
         client_port: args.store_client_port,
+        left_out: &identified.left_out,
     };
     masters::complete_take_over(server)?;
     let bootstrap = masters::begin(args, server, &member).await?;
     let settings = ClusterSettings::settle(args.into(), server)?;
-    let pki = control_plane::certificates(&control_plane_config(args, identified, &settings))?;
+    let pki = control_plane::certificates(&control_plane_config(args, identified, &settings, 0))?;
     let tls = pki.store_tls()?;
     let store = masters::open(server, &member, &tls, bootstrap).await?;
     Ok(Opened {
@@ -221,6 +224,7 @@ async fn start(
         tls,
         settings,
     } = opened;
+    present_reset(args, identified, &store, &tls, lifetime);
     if args.store_client_port != 0 {
         serve_store(args, identified, &store, tls, lifetime).await?;
     }
@@ -229,7 +233,8 @@ async fn start(
     let versions = masters::Versions::negotiate(&store, name).await?;
     catch_up_on_keys(&store, server, &pki).await?;
     let living = masters::follow_signs(store.clone());
-    let (snapshots, saving) = backups::schedule(&args.snapshots, &store, server, name).unzip();
+    let (snapshots, saving) =
+        backups::schedule(&args.snapshots, &store, server, name, &identified.health).unzip();
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),
@@ -243,7 +248,7 @@ async fn start(
         pki: pki.clone(),
     };
     let control_plane = ControlPlane::start(
-        control_plane_config(args, identified, &settings),
+        control_plane_config(args, identified, &settings, store.status().cluster_id),
         pki.clone(),
         Arc::new(EmbeddedStore::new(
             store.clone(),
@@ -255,17 +260,12 @@ async fn start(
         vec![Arc::new(extension), Arc::new(certificates)],
     )
     .await?;
+    let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     let agent = async {
         settings.save(server)?;
         masters::keep_bundle(&store, server).await?;
         follow_keys(&store, server, pki, &identified.health, lifetime);
-        own_node::start(
-            args,
-            identified,
-            &settings,
-            &control_plane,
-            &lifetime.shutdown,
-        )
+        own_node::start(args, identified, &settings, &control_plane, stop)
     };
     let agent = match agent.await {
         Ok(agent) => agent,
@@ -275,7 +275,6 @@ async fn start(
         }
     };
     masters::warn_about_two(&store);
-    let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     // Not before the store holds the cluster's keys.
     if let Some(saving) = saving {
         lifetime
@@ -288,6 +287,21 @@ async fn start(
         agent,
         sign: keep_sign(store, identified, api, stop.clone()),
     })
+}
+
+fn present_reset(
+    args: &ServerArgs,
+    identified: &Identified,
+    store: &Store,
+    tls: &StoreTls,
+    lifetime: &Lifetime,
+) {
+    let api = SocketAddr::new(identified.advertise_address, args.https_port);
+    let check = identified.health.check("reset-notice", TASK_FIX);
+    let (server, stop) = (args.data_dir.join("server"), lifetime.shutdown.clone());
+    lifetime
+        .tasks
+        .spawn(masters::present_reset(store, server, tls, api, check, stop));
 }
 
 /// Shows the wait if it takes longer than an election.
@@ -391,6 +405,7 @@ fn control_plane_config(
     args: &ServerArgs,
     identified: &Identified,
     settings: &ClusterSettings,
+    store_cluster_id: u64,
 ) -> ControlPlaneConfig {
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
@@ -411,6 +426,7 @@ fn control_plane_config(
         node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
         default_tolerations: args.node_loss.default_tolerations(),
         version: format!("v1.36.0+xebec.{}", env!("CARGO_PKG_VERSION")),
+        store_cluster_id,
         health: identified.health.clone(),
     }
 }

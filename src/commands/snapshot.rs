@@ -1,10 +1,13 @@
 //! `xebec snapshot`: backups saved, looked at and restored.
 
+mod of_master;
+
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::TryStreamExt;
+use health::describe;
 use raft_store::{RestoreOptions, SnapshotStatus, restore, snapshot_status};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use xebec_proto::etcdserverpb as pb;
@@ -13,13 +16,19 @@ use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::cli::snapshot::{
     FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
+use crate::service::Service;
 use crate::{backups, pem_file};
+
+/// Where `xebec store` listens by default.
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+/// The raise of the revision that etcd's documentation suggests under Kubernetes.
+const KUBERNETES_BUMP: u64 = 1_000_000_000;
 
 pub async fn run(args: SnapshotArgs) -> Result<()> {
     match args.command {
         SnapshotCommand::Save(args) => save(args).await,
         SnapshotCommand::Status(args) => {
-            let status = snapshot_status(&args.file)?;
+            let status = snapshot_status(&args.file).map_err(|error| anyhow!(describe(&error)))?;
             // Whoever reads it may have gone.
             let _ = writeln!(std::io::stdout().lock(), "{}", show(&args, status));
             Ok(())
@@ -30,28 +39,33 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
     }
 }
 
-async fn save(args: SaveArgs) -> Result<()> {
+async fn save(given: SaveArgs) -> Result<()> {
+    let args = of_master::fill_in(given.clone()).await?;
+    let file = args.file.as_deref().context("name the FILE to save to")?;
     let mut client = MaintenanceClient::new(connect(&args).await?);
     let answer = client.snapshot(pb::SnapshotRequest {}).await;
     let stream = answer.context("the member gives no snapshot")?.into_inner();
-    let status = backups::save(&args.file, stream.map_ok(|part| part.blob).err_into()).await?;
+    let status = backups::save(file, stream.map_ok(|part| part.blob).err_into()).await?;
     eprintln!(
         "Snapshot saved at {}: revision {}, {}",
-        args.file.display(),
+        file.display(),
         status.revision,
         human(status.total_size)
     );
+    if given.file.is_none() {
+        println!("{}", file.display());
+    }
     Ok(())
 }
 
 async fn connect(args: &SaveArgs) -> Result<Channel> {
-    let url = &args.endpoints;
+    let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
     ensure!(
         !url.contains(','),
         "snapshot must be requested to one selected node, not multiple {url}"
     );
     let url = match url.contains("://") {
-        true => url.clone(),
+        true => url.to_owned(),
         false => format!("http://{url}"),
     };
     let mut endpoint = Channel::from_shared(url.clone()).context("--endpoints")?;
@@ -137,23 +151,38 @@ fn human(bytes: u64) -> String {
     }
 }
 
-fn restore_file(args: RestoreArgs) -> Result<()> {
+fn restore_file(mut args: RestoreArgs) -> Result<()> {
     let data_dir = args
         .data_dir
         .clone()
         .unwrap_or_else(|| format!("{}.etcd", args.name).into());
+    ensure!(
+        !data_dir.join("server").is_dir(),
+        "{} is the data directory of a master: restore it with `xebec cluster restore`",
+        data_dir.display()
+    );
+    let initial_cluster = parse_cluster(&args.initial_cluster)?;
+    // One master raises the revision when it starts. Several must agree on it, which they do by their flags alone.
+    if data_dir.ends_with("server/store") && initial_cluster.len() > 1 && !args.mark_compacted {
+        (args.bump_revision, args.mark_compacted) = (KUBERNETES_BUMP, true);
+        // A member that an older version restored has another state, and must be of another cluster.
+        args.initial_cluster_token += "+raised";
+    }
     let options = RestoreOptions {
         data_dir: data_dir.clone(),
         name: args.name,
-        initial_cluster: parse_cluster(&args.initial_cluster)?,
+        initial_cluster,
         initial_cluster_token: args.initial_cluster_token,
         initial_advertise_peer_urls: args.initial_advertise_peer_urls,
         skip_hash_check: args.skip_hash_check,
         bump_revision: i64::try_from(args.bump_revision).context("--bump-revision")?,
         mark_compacted: args.mark_compacted,
     };
-    restore(&args.file, &options)?;
+    restore(&args.file, &options).map_err(|error| anyhow!(describe(&error)))?;
     eprintln!("Restored {} to {}", args.file.display(), data_dir.display());
+    if args.data_dir.is_none() && Service::SERVER.config_file().exists() {
+        eprintln!("The installed master is unchanged: `xebec cluster restore` restores that.");
+    }
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::{DeleteParams, ListParams, ObjectMeta, PostParams};
 use kube::{Api, ResourceExt};
 
-use crate::cli::{TokenArgs, TokenCommand, TokenRole};
+use crate::cli::{ClusterArgs, TokenArgs, TokenCommand, TokenRole};
 use crate::join_token::{BootstrapToken, JoinToken, is_id};
 
 const NAMESPACE: &str = "kube-system";
@@ -23,24 +23,39 @@ const SERVER_GROUP: &str = "system:bootstrappers:xebec:masters";
 
 pub async fn run(args: TokenArgs) -> Result<()> {
     let client = args.cluster.client().await?;
-    let api: Api<Secret> = Api::namespaced(client, NAMESPACE);
+    let api: Api<Secret> = Api::namespaced(client.clone(), NAMESPACE);
     match args.command {
         TokenCommand::Create {
             role,
             ttl,
             description,
         } => {
-            let ca_hash = args.cluster.ca_hash().await?;
-            let expires = expiration(&ttl, Timestamp::now())?;
-            let bootstrap = BootstrapToken::random();
-            let secret = secret(&bootstrap, role, expires, &description);
-            api.create(&PostParams::default(), &secret).await?;
-            println!("{}", JoinToken { ca_hash, bootstrap });
+            println!(
+                "{}",
+                create(&args.cluster, client, role, &ttl, &description).await?
+            );
             Ok(())
         }
         TokenCommand::List => list(&api).await,
         TokenCommand::Delete { token } => delete(&api, &token).await,
     }
+}
+
+/// Makes a token at the master that `client` talks to.
+pub(super) async fn create(
+    cluster: &ClusterArgs,
+    client: kube::Client,
+    role: TokenRole,
+    ttl: &str,
+    description: &str,
+) -> Result<JoinToken> {
+    let ca_hash = cluster.ca_hash().await?;
+    let expires = expiration(ttl, Timestamp::now())?;
+    let bootstrap = BootstrapToken::random();
+    let secret = secret(&bootstrap, role, expires, description);
+    let api: Api<Secret> = Api::namespaced(client, NAMESPACE);
+    api.create(&PostParams::default(), &secret).await?;
+    Ok(JoinToken { ca_hash, bootstrap })
 }
 
 /// When a token that is made now ends; never for 0.

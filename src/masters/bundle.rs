@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use api_server::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
+use api_server::{CA_RETIRED, ENCRYPTION_KEY_FILE, ROTATED_FILES, RotatedFiles};
 use atomic_file::write_private;
 use serde::{Deserialize, Serialize};
 
@@ -117,6 +117,32 @@ impl Bundle {
             let path = server.join(name);
             let bytes = hex::decode(content).with_context(|| name.clone())?;
             write_private(&path, &bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Appends the root keys that `server` lacks: a snapshot's Secrets may need one that was taken out since.
+    pub fn add_root_keys(&self, server: &Path) -> Result<()> {
+        let path = server.join(ENCRYPTION_KEY_FILE);
+        let ours = self
+            .0
+            .get(ENCRYPTION_KEY_FILE)
+            .map(hex::decode)
+            .transpose()?;
+        let ours = String::from_utf8_lossy(&ours.unwrap_or_default()).into_owned();
+        let there = match text_file::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        let mut lines: Vec<&str> = there.lines().map(str::trim).collect();
+        let before = lines.len();
+        for line in ours.trim_start_matches('\u{feff}').lines().map(str::trim) {
+            if !line.is_empty() && !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+        if lines.len() > before {
+            write_private(&path, lines.join("\n") + "\n")?;
         }
         Ok(())
     }

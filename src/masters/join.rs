@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use super::bundle::{Bundle, knows_ca};
 use super::member::{Member, peer_url};
 use super::settings::Given;
-use super::{kept, seal};
+use super::{kept, rejoin, reset, seal, staging};
 use crate::cli::ServerArgs;
 use crate::join_token::JoinToken;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
-const FILE: &str = "joined.json";
+pub const FILE: &str = "joined.json";
 /// How often a cluster that cannot decide is asked again, and the first wait; each further one is twice as long.
 const ATTEMPTS: u32 = 5;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub struct JoinAnswer {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Joined {
+pub struct Joined {
     /// Whether all files of the cluster are there.
     complete: bool,
     members: Vec<(String, String)>,
@@ -57,6 +57,10 @@ struct Joined {
 
 /// Finds out how this server begins, joins if it is to, and answers how its member does.
 pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Result<Bootstrap> {
+    staging::finish(server)?;
+    if let Some(joined) = rejoin::carry_out(args, server, member).await? {
+        return Ok(joined.bootstrap());
+    }
     // A variable of the environment may be there and hold nothing.
     let token = args.token.as_deref().filter(|token| !token.is_empty());
     let token = token.map(str::parse::<JoinToken>);
@@ -64,6 +68,8 @@ pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Res
     if let Some(token) = &token {
         check_cluster(server, token)?;
     }
+    let (directory, own) = (server.to_owned(), member.to_store_member());
+    tokio::task::spawn_blocking(move || reset::adopt_restored(&directory, own)).await??;
     let has_store = server.join("store/store.json").exists();
     let has_keys = server.join("tls/ca.crt").exists();
     let joined = Joined::read(server)?;
@@ -81,6 +87,9 @@ pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Res
         }
         (true, _, Some(joined)) => Ok(joined.bootstrap()),
         (true, _, None) => Ok(Bootstrap::Alone),
+        (false, Some(_), Some(joined)) if joined.complete && token.is_none() => {
+            Ok(joined.bootstrap())
+        }
         (false, Some(first), _) => {
             let token = token.context(
                 "--join needs --token: make one with `xebec token create --role server` on a master",
@@ -152,7 +161,8 @@ fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     Ok(())
 }
 
-async fn join(
+/// Joins at the master `first`, and writes the cluster's files into `server`.
+pub async fn join(
     args: &ServerArgs,
     first: &str,
     token: &JoinToken,

@@ -13,11 +13,13 @@ use raft_store::{
 };
 
 use super::bundle::Bundle;
+use super::staging::Staging;
 use super::{seal, server_token};
 use crate::join_token::JoinToken;
 
 /// Outside of what Kubernetes' objects lie under.
-const KEY: &[u8] = b"/xebec/masters-bundle";
+pub const KEY: &[u8] = b"/xebec/masters-bundle";
+pub const NO_KEYS: &str = "the store holds no keys of a cluster's masters";
 /// How often a write is tried that others overtake.
 const ATTEMPTS: u32 = 8;
 /// The wait after a call of the store that failed.
@@ -148,7 +150,6 @@ async fn kept(store: &Store, server: &Path) -> Result<Option<Kept>> {
 
 /// Whether it was put: not if the entry is another than that of `revision`, 0 for none.
 async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Result<bool> {
-    let token = server_token::read_or_create(server)?;
     let range = KeyRange::single(Bytes::from_static(KEY));
     let compare = Compare {
         range,
@@ -157,7 +158,7 @@ async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Re
     };
     let put = PutRequest {
         key: Bytes::from_static(KEY),
-        value: seal::seal(&token.bootstrap.secret, &bundle.to_json())?.into(),
+        value: sealed(server, bundle)?,
         ..PutRequest::default()
     };
     let txn = TxnRequest {
@@ -166,6 +167,12 @@ async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Re
         ..TxnRequest::default()
     };
     Ok(store.txn(txn).await?.succeeded)
+}
+
+/// The value of [`KEY`] that holds this bundle.
+pub fn sealed(server: &Path, bundle: &Bundle) -> Result<Bytes> {
+    let token = server_token::read_or_create(server)?;
+    Ok(seal::seal(&token.bootstrap.secret, &bundle.to_json())?.into())
 }
 
 async fn read(store: &Store, serializable: bool) -> Result<Option<KeyValue>> {
@@ -183,8 +190,16 @@ pub async fn recover(server: &Path, token: &JoinToken) -> Result<()> {
     let store = Store::open(Config::new(server.join("store"))).await?;
     let sealed = read(&store, true).await;
     store.shutdown().await;
-    let sealed = sealed?.context("the store holds no keys of a cluster's masters")?;
-    let plain = seal::open(&token.bootstrap.secret, &sealed.value).context(
+    let bundle = open_bundle(sealed?.map(|kv| kv.value), token)?;
+    // All or none: a CA without its key would keep this from being tried again.
+    let staging = Staging::begin(server)?;
+    bundle.write(&staging.path())?;
+    staging.commit(&[]).map(drop)
+}
+
+/// The bundle in the value of [`KEY`].
+pub fn open_bundle(sealed: Option<Bytes>, token: &JoinToken) -> Result<Bundle> {
+    let plain = seal::open(&token.bootstrap.secret, &sealed.context(NO_KEYS)?).context(
         "the cluster's keys cannot be opened: --token must be the server token, which was in DATA_DIR/server/token",
     )?;
     let bundle = Bundle::from_json(&plain)?;
@@ -193,5 +208,5 @@ pub async fn recover(server: &Path, token: &JoinToken) -> Result<()> {
         "the store is of another cluster than the token: it never had a CA with the hash {}",
         hex::encode(token.ca_hash)
     );
-    bundle.write(server)
+    Ok(bundle)
 }

@@ -2,10 +2,19 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
 use api_server::StoreTls;
-use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store};
+use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
+
+use super::left_out::{LeftOut, PeerPort};
+use super::rejoin;
+
+/// A wait for a majority that is longer than an election is explained, and then again and again.
+const FIRST_ADVICE: Duration = Duration::from_secs(10);
+const ADVICE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Where other masters reach this one's member.
 pub fn peer_url(address: IpAddr, port: u16) -> String {
@@ -20,6 +29,28 @@ pub struct Member<'a> {
     pub peer_port: u16,
     /// 0 for none.
     pub client_port: u16,
+    pub left_out: &'a LeftOut,
+}
+
+impl Member<'_> {
+    /// Its name and peer URLs, as the store lists them.
+    pub(super) fn to_store_member(&self) -> raft_store::Member {
+        let url = (self.peer_port != 0).then(|| peer_url(self.advertise_address, self.peer_port));
+        raft_store::Member {
+            name: self.name.to_owned(),
+            peer_urls: url.into_iter().collect(),
+            ..raft_store::Member::default()
+        }
+    }
+}
+
+pub(super) fn peer_tls(tls: &StoreTls) -> PeerTls {
+    PeerTls {
+        cert_file: Some(tls.peer_certificate.clone()),
+        key_file: Some(tls.peer_key.clone()),
+        trusted_ca_file: Some(tls.peer_ca.clone()),
+        client_cert_auth: true,
+    }
 }
 
 /// Opens the member in `server`, with TLS on both sides between members.
@@ -40,33 +71,52 @@ pub async fn open(
     if member.client_port != 0 {
         config.client_urls = vec![peer_url(member.advertise_address, member.client_port)];
     }
-    config.peer_tls = PeerTls {
-        cert_file: Some(tls.peer_certificate.clone()),
-        key_file: Some(tls.peer_key.clone()),
-        trusted_ca_file: Some(tls.peer_ca.clone()),
-        client_cert_auth: true,
-    };
-    Store::open(config).await.map_err(|error| match error {
+    config.peer_tls = peer_tls(tls);
+    config.peer_network = Some(Arc::new(PeerPort {
+        tcp: Tcp::new(peer_tls(tls)),
+        server: server.to_owned(),
+        left_out: member.left_out.clone(),
+    }));
+    let store = Store::open(config).await.map_err(|error| match error {
         OpenError::Removed { .. } => removed(server, &error.to_string()),
         OpenError::Listen { .. } => Error::new(error).context(
             "--store-peer-port: another master on this address? 0 makes a master that none can join",
         ),
         error => error.into(),
-    })
+    })?;
+    if let Err(error) = member.left_out.admit(server, store.status().cluster_id) {
+        store.shutdown().await;
+        return Err(error);
+    }
+    tell_of_new_address(&store, &member.to_store_member().peer_urls);
+    Ok(store)
 }
 
-/// Makes the member in `server`, whose masters are lost, a cluster of one.
+fn tell_of_new_address(store: &Store, now: &[String]) {
+    let status = store.status();
+    let own = status
+        .members
+        .iter()
+        .find(|member| member.id == status.member_id);
+    if let Some(own) = own.filter(|own| status.members.len() > 1 && own.peer_urls != now) {
+        tracing::warn!(
+            old = own.peer_urls.join(","),
+            new = now.join(","),
+            "this master's address has changed; it tells the others, if a majority of them is at its old addresses"
+        );
+    }
+}
+
+/// `xebec server --cluster-reset`
 pub async fn reset(server: &Path) -> Result<()> {
-    let store = server.join("store");
-    let changed = tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&store))
+    let server = server.to_owned();
+    let aside = tokio::task::spawn_blocking(move || super::reset::reset(&server))
         .await?
         .context("--cluster-reset")?;
-    match changed {
-        true => tracing::info!(
-            "this master is a cluster of one now: start it again without --cluster-reset, then join others"
-        ),
-        false => tracing::info!("this master is alone already: start it without --cluster-reset"),
-    }
+    tracing::info!(
+        old_data = %aside.display(),
+        "this master is a cluster of one now: start it again without --cluster-reset, then run `xebec cluster rejoin` on the others"
+    );
     Ok(())
 }
 
@@ -74,6 +124,31 @@ pub async fn reset(server: &Path) -> Result<()> {
 ///
 /// A member that cannot go on waits for ever: what it ended of is told by the store.
 pub async fn await_majority(store: &Store) {
+    tokio::select! {
+        () = majority(store) => {}
+        () = advise(store) => {}
+    }
+}
+
+async fn advise(store: &Store) {
+    tokio::time::sleep(FIRST_ADVICE).await;
+    loop {
+        let status = store.status();
+        let others = status
+            .members
+            .iter()
+            .filter(|member| member.id != status.member_id);
+        let others = others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
+        tracing::warn!(
+            others = others.collect::<Vec<_>>().join(" "),
+            "no majority of the masters responds: start the others. If they are lost or have new addresses, run `xebec cluster \
+             reset` on one master, then `xebec cluster rejoin --join https://THAT_MASTER:6443` on each other one"
+        );
+        tokio::time::sleep(ADVICE_PERIOD).await;
+    }
+}
+
+async fn majority(store: &Store) {
     let mut leadership = store.leadership();
     let mut told = false;
     loop {
@@ -101,13 +176,20 @@ pub fn warn_about_two(store: &Store) {
     }
 }
 
-/// The last words of a master whose member cannot go on.
-pub fn removed(server: &Path, why: &str) -> Error {
+/// Returns when this master cannot go on, with its last words.
+pub async fn ended(store: &Store, server: &Path, left_out: &LeftOut) -> Error {
+    tokio::select! {
+        why = store.ended() => removed(server, &why),
+        error = left_out.wait(server) => error,
+    }
+}
+
+fn removed(server: &Path, why: &str) -> Error {
     if !why.contains("remove") {
         return anyhow::anyhow!("{why}");
     }
     anyhow::anyhow!(
-        "{why}. To make this machine a master again, move {} away and start it with --join and --token",
-        server.display()
+        "{why}. To make this machine a master again, run `{} --join https://MASTER:6443` on it",
+        rejoin::command(server)
     )
 }

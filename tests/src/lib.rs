@@ -28,7 +28,7 @@ pub use free_port::free_port;
 pub use hosts::{Host, Network};
 pub use kubectl::{Kubectl, kubectls};
 pub use machine::{Machine, ready_nodes, token, xebec};
-pub use pages::{bare, block, nothing_left_out};
+pub use pages::{bare, block, no_procedure_left_out, nothing_left_out};
 pub use process::Process;
 pub use store_cluster::{StoreCluster, StoreMember};
 pub use wait::{eventually, eventually_async};

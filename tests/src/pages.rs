@@ -6,6 +6,17 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::repository;
 
+/// Pages and headings whose commands need the installed service. `tests/install/procedures.rs` runs them.
+const PROCEDURES: [(&str, &str); 7] = [
+    ("docs/backups.md", "Take a snapshot now"),
+    ("docs/backups.md", "Restore"),
+    ("docs/backups.md", "On another machine"),
+    ("docs/ha.md", "When a master is lost"),
+    ("docs/ha.md", "When the majority is lost"),
+    ("docs/ha.md", "Rejoin a master"),
+    ("docs/operations.md", "Make new CAs"),
+];
+
 /// The blocks of a page, by the heading that they stand under.
 fn blocks(page: &str) -> Result<Vec<(String, Vec<String>)>> {
     let text = std::fs::read_to_string(repository().join(page))?;
@@ -41,17 +52,26 @@ pub fn block(page: &str, heading: &str, number: usize) -> Result<Vec<String>> {
     block.with_context(|| format!("{page} has no block {number} under {heading:?}"))
 }
 
-/// Whoever writes a command on one of the pages makes a test run it.
+/// Whoever writes a command on one of the pages makes a test run it. Procedures have [`no_procedure_left_out`].
 pub fn nothing_left_out(pages: &[&str], run: &BTreeSet<String>) -> Result<()> {
-    for page in pages {
-        for (heading, lines) in blocks(page)? {
-            for line in lines {
-                let command = bare(&line);
-                ensure!(
-                    command.is_empty() || run.contains(&command),
-                    "{page}, {heading}: no test runs {command:?}"
-                );
-            }
+    let mut pages = pages.iter();
+    pages.try_for_each(|page| all_run(page, |heading| !PROCEDURES.contains(&(page, heading)), run))
+}
+
+/// The same for the commands that need the installed service.
+pub fn no_procedure_left_out(run: &BTreeSet<String>) -> Result<()> {
+    let mut procedures = PROCEDURES.into_iter();
+    procedures.try_for_each(|(page, wanted)| all_run(page, |heading| heading == wanted, run))
+}
+
+fn all_run(page: &str, is_meant: impl Fn(&str) -> bool, run: &BTreeSet<String>) -> Result<()> {
+    for (heading, lines) in blocks(page)? {
+        for line in lines.iter().filter(|_| is_meant(&heading)) {
+            let command = bare(line);
+            ensure!(
+                command.is_empty() || run.contains(&command),
+                "{page}, {heading}: no test runs {command:?}"
+            );
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The pages for operators, followed to the letter: every command in the `sh` blocks of `docs/ha.md`,
 //! `docs/operations.md` and `docs/backups.md` is run here from the page's own text, on machines that are namespaces with a network,
-//! a name and a /var/lib of their own. Needs root.
+//! a name and a /var/lib of their own. Needs root. `install/procedures.rs` runs those that need the installed service.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -138,10 +138,9 @@ impl Operator {
         for line in lines {
             self.run.insert(bare(line));
             let here = self.here(line);
-            let goes_on = here.contains("xebec server") && !here.contains("--cluster-reset");
             if here.starts_with("export ") || here.starts_with("cd ") {
                 before += &format!("{here}\n");
-            } else if goes_on {
+            } else if here.contains("xebec server") {
                 machine.start(&format!("{before}exec env {here}"))?;
             } else {
                 said = machine.run(&format!("{before}{here}"))?;
@@ -158,16 +157,11 @@ fn every_command_of_the_operators_pages_does_what_they_say() -> Result<()> {
         meant: Vec::new(),
         run: BTreeSet::new(),
     };
-    let kept = tempfile::tempdir()?;
-    let snapshot = kept.path().join("snapshot");
-    operator.means("FILE", &snapshot.display().to_string());
-    let mut machines = three_masters(&network, &mut operator)?;
-    look_and_rotate(&mut operator, &mut machines[0])?;
-    lose_the_majority(&mut operator, machines)?;
-    let mut last = Machine::new(network.host(14)?, "master-4")?;
-    let page = block(PAGES[2], "Restore", 0)?;
-    operator.follow(&mut last, &page)?;
-    contains(&last.run("kubectl get configmaps")?, "kept-after-all")?;
+    let [mut first, _second, _third] = three_masters(&network, &mut operator)?;
+    look_and_rotate(&mut operator, &mut first)?;
+    let mut alone = Machine::new(network.host(14)?, "master-4")?;
+    alone.start("exec xebec server --disable-agent")?;
+    fewer_controllers(&mut operator, &mut alone)?;
     nothing_left_out(&PAGES, &operator.run)
 }
 
@@ -207,7 +201,10 @@ fn look_and_rotate(operator: &mut Operator, machine: &mut Machine) -> Result<()>
     operator.follow(machine, &block(PAGES[1], "Change the CA", 0)?)?;
     told(machine, true)?;
     operator.follow(machine, &block(PAGES[1], "Change the CA", 1)?)?;
-    told(machine, false)
+    told(machine, false)?;
+    let heading = "Change the CAs of the store and of the front proxy";
+    let end = operator.follow(machine, &block(PAGES[1], heading, 0)?)?;
+    contains(&end, "notAfter=")
 }
 
 /// Waits until every master has the new CA, and trusts the old one as well or no more.
@@ -222,47 +219,8 @@ fn told(machine: &Machine, both: bool) -> Result<()> {
     })
 }
 
-/// One master is removed, then only one is left, then none: what there is then is a snapshot and the server token.
-fn lose_the_majority(operator: &mut Operator, machines: [Machine; 3]) -> Result<()> {
-    let [mut first, mut second, mut third] = machines;
-    operator.follow(&mut third, &block(PAGES[0], "When a master is lost", 0)?)?;
-    let mut removed = second.started.take().context("running")?;
-    eventually("the removed master ends", PATIENCE, || {
-        removed.ended()?.context("it runs")
-    })?;
-    voters(&first, 2)?;
-    third.kill()?;
-    first.kill()?;
-    let page = block(PAGES[0], "When the majority is lost", 0)?;
-    operator.follow(&mut first, &page)?;
-    voters(&first, 1)?;
-    first.run("kubectl create configmap kept-after-all")?;
-    other_store_cas(operator, &mut first)?;
-    fewer_controllers(operator, &mut first)?;
-    let page = block(PAGES[2], "Take a snapshot now", 0)?;
-    let token = operator.follow(&mut first, &page)?;
-    operator.means("K10…", &token);
-    first.kill()
-}
-
-/// The CAs that are changed with a stop, on the only master there is.
-fn other_store_cas(operator: &mut Operator, machine: &mut Machine) -> Result<()> {
-    let heading = "Change the CAs of the store and of the front proxy";
-    let end = operator.follow(machine, &block(PAGES[1], heading, 0)?)?;
-    contains(&end, "notAfter=")?;
-    let sums = "cd /var/lib/xebec/server/tls && sha256sum etcd/peer-ca.key etcd/server-ca.key front-proxy-ca.key";
-    let before = machine.run(sums)?;
-    machine.kill()?;
-    operator.follow(machine, &block(PAGES[1], heading, 1)?)?;
-    let after = machine.run(sums)?;
-    let stayed = before.lines().zip(after.lines()).any(|(a, b)| a == b);
-    ensure!(!stayed, "before:\n{before}after:\n{after}");
-    voters(machine, 1)?;
-    contains(&machine.run("kubectl get configmaps")?, "kept-after-all")
-}
-
 fn fewer_controllers(operator: &mut Operator, machine: &mut Machine) -> Result<()> {
-    let all = controllers(machine)?;
+    let all = eventually("controllers start", PATIENCE, || controllers(machine))?;
     machine.kill()?;
     let page = block(PAGES[1], "Leave a controller to another program", 0)?;
     operator.follow(machine, &page)?;

@@ -302,7 +302,7 @@ fn removed_and_back(masters: [Master; 3]) -> Result<()> {
 }
 
 /// Two of three are lost for good: the data of the last one becomes a cluster of one, which the others cannot disturb.
-fn majority_lost(first: Master, mut second: Master, third: Master) -> Result<()> {
+fn majority_lost(first: Master, second: Master, third: Master) -> Result<()> {
     let mut third = third;
     third.process.take().context("running")?.kill()?;
     let mut first = first;
@@ -314,14 +314,12 @@ fn majority_lost(first: Master, mut second: Master, third: Master) -> Result<()>
     let kept = first.kubectl()?.run("get configmaps")?;
     ensure!(kept.matches("kept-").count() == 10, "{kept}");
     voters(&first, 1)?;
-    // Its data is of a cluster that is no more: it finds no majority, and disturbs nobody.
-    let flags: Vec<String> = Vec::new();
-    let log = second.directory.path().join("log");
-    second.process = Some(Process::start(second.command()?.args(&flags), &log)?);
+    // Its data is of a cluster that is no more: it is told so.
+    let last = refused(&second.host, "master-2", second.directory.path(), &[])?;
+    contains(&last, "xebec cluster rejoin")?;
     std::fs::remove_dir_all(third.directory.path().join("server"))?;
     third.spawn(&join_flags(&first)?)?;
-    voters(&first, 2)?;
-    second.process.take().context("running")?.kill()
+    voters(&first, 2).map(drop)
 }
 
 #[test]

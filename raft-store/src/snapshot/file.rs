@@ -13,6 +13,8 @@ use super::format::{
 };
 use crate::mvcc::engine::Family;
 
+const BBOLT_MAGIC: u32 = 0xED0C_DAED;
+
 /// What a verified snapshot is, and how much it holds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
@@ -131,6 +133,13 @@ impl Blocks {
     fn header(&mut self) -> Result<Header, SnapshotError> {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
+        if magic != MAGIC && self.is_bbolt() {
+            let why = "it is a snapshot of etcd (a bbolt database), and only snapshots that Xebec saved can be read";
+            return Err(SnapshotError::Io {
+                path: self.path.clone(),
+                source: std::io::Error::new(std::io::ErrorKind::Unsupported, why),
+            });
+        }
         if magic != MAGIC {
             return Err(self.damaged(0, "this is not a snapshot of this store"));
         }
@@ -144,6 +153,12 @@ impl Blocks {
             }),
             _ => Err(self.damaged(MAGIC.len() as u64, "the header is missing")),
         }
+    }
+
+    /// Whether the first page, of which eight bytes were read, is bbolt's meta page: its magic number is at offset 16.
+    fn is_bbolt(&mut self) -> bool {
+        let mut rest = [0; 12];
+        self.fill(&mut rest).is_ok() && rest[8..] == BBOLT_MAGIC.to_le_bytes()
     }
 
     fn next(&mut self) -> Result<Block, SnapshotError> {

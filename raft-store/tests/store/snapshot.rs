@@ -153,6 +153,68 @@ async fn a_bumped_and_compacted_restore_is_newer_than_any_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restored_store_counts_as_refounded_until_it_is_founded_or_has_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let (old, file) = (dir.path().join("old"), dir.path().join("backup"));
+    let store = sample(&old).await;
+    save(&store, &file).await;
+    let old_id = store.status().cluster_id;
+    store.shutdown().await;
+    drop(store);
+    let refounded = |path: &Path| raft_store::StoppedMember::open_if_refounded(path).unwrap();
+    assert!(refounded(&old).is_none() && refounded(&dir.path().join("none")).is_none());
+
+    let (ran, new) = (dir.path().join("ran"), dir.path().join("new"));
+    restore(&file, &options(ran.clone())).unwrap();
+    let store = open(&ran).await;
+    store.ready().await.unwrap();
+    store.shutdown().await;
+    drop(store);
+    assert!(refounded(&ran).is_none());
+
+    restore(&file, &options(new.clone())).unwrap();
+    // As after a crash before the rename.
+    drop(refounded(&new).unwrap());
+    let member = refounded(&new).unwrap();
+    assert_eq!(member.predecessor().unwrap().unwrap().cluster_id, old_id);
+    let cluster = raft_store::NewCluster {
+        cluster_id: 7,
+        name: "m1".to_owned(),
+        peer_urls: Vec::new(),
+        revision: 1 << 51,
+        puts: vec![("record".into(), "value".into())],
+    };
+    member.found(cluster).unwrap();
+    assert!(refounded(&new).is_none());
+    let member = raft_store::StoppedMember::open(&new).unwrap();
+    assert_eq!(member.get(b"record").unwrap().unwrap(), "value");
+    assert_eq!(member.predecessor().unwrap(), None);
+    drop(member);
+    let store = open(&new).await;
+    let first = (1 << 51) + 1;
+    assert_eq!(
+        (store.status().cluster_id, store.compacted_revision()),
+        (7, first)
+    );
+    assert_eq!(put(&store, "k1", "new", 0).await, first + 1);
+    store.shutdown().await;
+}
+
+#[test]
+fn a_snapshot_of_etcd_is_not_called_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, mut page) = (dir.path().join("db"), [0; 4096]);
+    page[8] = 4;
+    page[16..20].copy_from_slice(&[0xED, 0xDA, 0x0C, 0xED]);
+    fs::write(&file, page).unwrap();
+    let error = snapshot_status(&file).unwrap_err().to_string();
+    assert!(
+        error.contains("snapshot of etcd") && !error.contains("damaged"),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_restored_says_why_and_leaves_no_trace() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;

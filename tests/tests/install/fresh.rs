@@ -55,7 +55,7 @@ impl Fresh {
         Ok(machine)
     }
 
-    fn home(&self) -> PathBuf {
+    pub fn home(&self) -> PathBuf {
         format!("/proc/{}/root/root", self.init).into()
     }
 

@@ -2,6 +2,7 @@
 
 mod fresh;
 mod packages;
+mod procedures;
 mod rpm;
 mod upgrade;
 

@@ -1,1 +1,252 @@
-//! Restore and reset, with nodes that keep running.
+//! Restore and reset under running nodes and masters, and the manual's procedures for local volumes.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{
+    Host, Kubectl, Machine, Network, binary, block, contains, eventually, ready_nodes, run, token,
+    xebec,
+};
+
+/// What a busy machine may take for one step.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+const DATABASE: &str = "
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      containers:
+      - {name: db, image: 'xebec-example:1', command: [sleep, '3600'], volumeMounts: [{name: data, mountPath: /data}]}
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}
+";
+
+fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
+    let own = [
+        "--disable-agent".to_owned(),
+        format!("--advertise-address={}", host.address),
+    ];
+    let machine = Machine::start(host, "server", name, &[&own, flags].concat())?;
+    serves(&machine)?;
+    Ok(machine)
+}
+
+fn serves(master: &Machine) -> Result<()> {
+    eventually("the master is ready", PATIENCE, || {
+        xebec(&master.kubeconfig(), &["status", "--check=api"]).map(drop)
+    })
+}
+
+fn start(master: &mut Machine) -> Result<()> {
+    master.spawn()?;
+    serves(master)
+}
+
+/// `xebec ARGUMENTS --data-dir …` on a machine.
+fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
+    let mut command = machine.host.command(binary()?);
+    command
+        .args(arguments)
+        .arg("--data-dir")
+        .arg(machine.data_dir());
+    Ok(run(&mut command, "")?.ok()?.trim().to_owned())
+}
+
+/// Writes something; the revision of that.
+fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
+    let create = format!("create configmap {name} -o jsonpath={{.metadata.resourceVersion}}");
+    Ok(kubectl.run(&create)?.parse()?)
+}
+
+fn stops_for_good(master: &mut Machine) -> Result<()> {
+    let mut process = master.process.take().context("not started")?;
+    let status = eventually("the master ends", PATIENCE, || {
+        process.ended()?.context("it runs")
+    })?;
+    ensure!(!status.success());
+    let tail = process.tail();
+    contains(
+        tail.lines().last().unwrap_or_default(),
+        "run `xebec cluster rejoin --data-dir",
+    )
+}
+
+#[test]
+fn masters_that_are_left_out_stop_until_they_rejoin() -> Result<()> {
+    let network = Network::new()?;
+    let mut first = master(network.host(11)?, "master-1", &[])?;
+    let join = [
+        format!("--join=https://{}:6443", first.host.address),
+        format!(
+            "--token={}",
+            token(&first.kubeconfig(), &["create", "--role=server"])?.trim()
+        ),
+    ];
+    let mut second = master(network.host(12)?, "master-2", &join)?;
+    let mut third = master(network.host(13)?, "master-3", &join)?;
+    let snapshot = on(&first, &["snapshot", "save"])?;
+
+    // The other two are cut off, and go on as a majority.
+    first.kill()?;
+    let seen = eventually("they write", PATIENCE, || write(&second.kubectl()?, "lost"))?;
+    third.host.set_plugged(false)?;
+    on(&first, &["cluster", "reset"])?;
+    start(&mut first)?;
+    let kubectl = first.kubectl()?;
+    ensure!(write(&kubectl, "after-the-reset")? > seen);
+    stops_for_good(&mut second)?;
+    second.spawn()?;
+    stops_for_good(&mut second)?;
+    let again = on(&second, &["cluster", "reset"]).expect_err("a second cluster");
+    contains(&format!("{again:#}"), "restored or reset already")?;
+    on(&second, &["cluster", "rejoin"])?;
+    start(&mut second)?;
+    let seen = write(&second.kubectl()?, "after-the-rejoin")?;
+
+    // The snapshot is of the cluster before the reset. The third master has heard of neither.
+    first.kill()?;
+    on(&first, &["cluster", "restore", &snapshot])?;
+    start(&mut first)?;
+    ensure!(write(&kubectl, "after-the-reset")? > seen);
+    stops_for_good(&mut second)?;
+    third.host.set_plugged(true)?;
+    stops_for_good(&mut third)?;
+    on(&third, &["cluster", "rejoin"])?;
+    start(&mut third)?;
+
+    // A test of the backup leaves the cluster alone.
+    let mut copy = master(network.host(14)?, "test", &[])?;
+    copy.kill()?;
+    let secret = std::fs::read_to_string(first.data_dir().join("server/token"))?;
+    on(
+        &copy,
+        &[
+            "cluster",
+            "restore",
+            &on(&first, &["snapshot", "save"])?,
+            "--token",
+            secret.trim(),
+        ],
+    )?;
+    start(&mut copy)?;
+    copy.kubectl()?.run("get configmap after-the-reset")?;
+    write(&third.kubectl()?, "at-last").map(drop)
+}
+
+/// Follows `docs/volumes.md` on a node, whose process stands for its service.
+struct Volumes {
+    node: Machine,
+    kubectl: Kubectl,
+    home: tempfile::TempDir,
+    volume: String,
+}
+
+impl Volumes {
+    fn follow(&mut self, heading: &str, number: usize) -> Result<String> {
+        let mut lines = block("docs/volumes.md", heading, number)?;
+        let restarts = lines[0] == "systemctl stop xebec-agent";
+        if restarts {
+            ensure!(lines.pop().as_deref() == Some("systemctl start xebec-agent"));
+            lines.remove(0);
+            self.node.process.take().context("not running")?.stop()?;
+        }
+        let text = |path: &Path| path.display().to_string();
+        let script = lines
+            .join("\n")
+            .replace("kubectl", &text(self.kubectl.program()))
+            .replace("/var/lib/xebec", &text(self.node.data_dir()))
+            .replace("/mnt/disk", &text(self.home.path()))
+            .replace("VOLUME", &self.volume)
+            .replace("NODE", "node-1")
+            .replace("1Gi", "16Mi");
+        let mut shell = Command::new("sh");
+        shell.args(["-euc", &script]).current_dir(self.home.path());
+        let said = run(shell.env("KUBECONFIG", self.kubectl.kubeconfig()), "")?.ok();
+        if restarts {
+            self.node.spawn()?;
+        }
+        said.context(script)
+    }
+
+    fn in_database(&self, command: &str) -> Result<String> {
+        eventually("the database runs", PATIENCE, || {
+            self.kubectl.run(&format!("exec db-0 -- {command}"))
+        })
+    }
+}
+
+#[test]
+fn a_running_node_follows_restores_and_its_volumes_are_found_again() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = master(network.host(11)?, "master-1", &[])?;
+    let flags = [
+        format!("--server=https://{}:6443", master.host.address),
+        format!(
+            "--token={}",
+            token(&master.kubeconfig(), &["create"])?.trim()
+        ),
+    ];
+    let mut volumes = Volumes {
+        node: Machine::start(network.host(21)?, "agent", "node-1", &flags)?,
+        kubectl: master.kubectl()?,
+        home: tempfile::tempdir()?,
+        volume: String::new(),
+    };
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let snapshot = volumes.home.path().join("snapshot").display().to_string();
+    on(&master, &["snapshot", "save", &snapshot])?;
+
+    kubectl.run_with("apply -f -", DATABASE)?;
+    volumes.in_database("touch /data/kept")?;
+    volumes.volume = kubectl.run("get pvc data-db-0 -o jsonpath={.spec.volumeName}")?;
+    volumes.follow("Back up a volume", 0)?;
+
+    // Twice by etcdutl's command, on a machine that remembers nothing.
+    let server = master.data_dir().join("server");
+    let secret = std::fs::read_to_string(server.join("token"))?;
+    master.arguments.push(format!("--token={}", secret.trim()));
+    let mut seen = write(&kubectl, "later")?;
+    for _ in 0..2 {
+        master.kill()?;
+        std::fs::remove_dir_all(&server)?;
+        let mut restore = Command::new(binary()?);
+        restore.args(["snapshot", "restore", &snapshot, "--data-dir"]);
+        run(restore.arg(server.join("store")), "")?.ok()?;
+        start(&mut master)?;
+        let before = std::mem::replace(&mut seen, write(&kubectl, "later")?);
+        let watch = format!(
+            "get --raw /api/v1/configmaps?watch=1&timeoutSeconds=5&resourceVersion={before}"
+        );
+        contains(&kubectl.run(&watch)?, r#""code":410"#)?;
+    }
+
+    let orphaned = "A volume without a PersistentVolume";
+    eventually("the volume is named", PATIENCE, || {
+        let events = volumes.follow(orphaned, 0)?;
+        contains(
+            &events,
+            &format!("{} (claim default/data-db-0)", volumes.volume),
+        )
+    })?;
+    volumes.follow(orphaned, 1)?;
+    volumes.follow("Move a volume", 0)?;
+    volumes.follow("Move a volume", 1)?;
+    kubectl.run_with("apply -f -", DATABASE)?;
+    contains(&volumes.in_database("ls /data")?, "kept")?;
+
+    kubectl.run("scale statefulset db --replicas=0")?;
+    kubectl.run("wait --for=delete pod/db-0 --timeout=90s")?;
+    volumes.follow("Volumes on a second disk", 0)?;
+    kubectl.run("scale statefulset db --replicas=1")?;
+    contains(&volumes.in_database("ls /data")?, "kept")
+}

@@ -1,0 +1,285 @@
+//! The data of a member that does not run: read, and made a new cluster of one.
+//!
+//! All work is done on a copy of the state, which one rename puts in place. The next open removes a copy that was left.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use rand::Rng;
+use serde::{Deserialize, Serialize};
+
+use super::{RestoreError, adopt_members};
+use crate::command::Command;
+use crate::data_dir::{DataDir, Identity};
+use crate::engine::Engine;
+use crate::log::{LogStorage, Offline};
+use crate::mvcc::apply::{Answer, Effects, Mvcc};
+use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
+use crate::mvcc::{alarm, range};
+use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied, log_id};
+use crate::{KeyRange, Member, PutRequest, RangeRequest, limits};
+
+/// The row that holds the [`Predecessor`].
+const PREDECESSOR: &[u8] = b"predecessor";
+
+/// The cluster whose data a restore or a forced new cluster began with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    pub cluster_id: u64,
+    pub members: Vec<Member>,
+}
+
+impl Predecessor {
+    pub(super) fn save(&self, writes: &mut WriteSet) {
+        let row = serde_json::to_vec(self).expect("members are JSON");
+        writes.put(Family::Meta, PREDECESSOR, row);
+    }
+}
+
+/// What [`StoppedMember::found`] makes.
+#[derive(Clone, Debug)]
+pub struct NewCluster {
+    /// Not 0, and not the id of any other cluster.
+    pub cluster_id: u64,
+    /// Name and peer URLs of its only member.
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    /// Its least revision. All history before is compacted, so that every watcher starts over.
+    pub revision: i64,
+    /// Keys and values that it has from its first moment.
+    pub puts: Vec<(Bytes, Bytes)>,
+}
+
+/// A member's data with everything applied that is in its log, also what it does not know to be committed: that may
+/// have been acknowledged. Holds the directory's lock.
+pub struct StoppedMember {
+    engine: Engine,
+    mvcc: Mvcc,
+    membership: Membership,
+    last: LogId,
+    term: u64,
+    // After the engine, which lies in it.
+    data_dir: DataDir,
+}
+
+impl StoppedMember {
+    pub fn open(path: &Path) -> Result<Self, RestoreError> {
+        let no_member = || RestoreError::NoMember(path.to_owned());
+        if !path.is_dir() {
+            return Err(no_member());
+        }
+        let data_dir = DataDir::open_existing(path)?.ok_or_else(no_member)?;
+        let failed = |source| RestoreError::Io {
+            path: path.to_owned(),
+            source,
+        };
+        let copy = data_dir.next_state().map_err(failed)?;
+        Engine::open(&data_dir.state(), limits::BLOCK_CACHE_BYTES)?.copy_to(&copy)?;
+        let engine = Engine::open(&copy, limits::BLOCK_CACHE_BYTES)?;
+        let mut log = LogStorage::open_offline(&data_dir.log(), data_dir.identity.member_id)?;
+        let (last, membership) = replay(&engine, &mut log).map_err(failed)?;
+        Ok(Self {
+            mvcc: Mvcc::load(&engine)?,
+            engine,
+            membership,
+            last,
+            term: log.term().max(last.leader_id.term),
+            data_dir,
+        })
+    }
+
+    /// Opens the data only if a restore or a forced new cluster made them a cluster of one that has never run.
+    ///
+    /// Other data are only read, so this works on a full disk. What is wrong with them is left for [`crate::Store::open`] to say.
+    pub fn open_if_refounded(path: &Path) -> Result<Option<Self>, RestoreError> {
+        let Ok(Some(data_dir)) = DataDir::open_existing(path) else {
+            return Ok(None);
+        };
+        let own = data_dir.identity.member_id;
+        let is_refounded = |members: &Membership| {
+            let mut ids = members.nodes().map(|(id, info)| (*id, info.incarnation));
+            ids.next() == Some((own, 0)) && ids.next().is_none()
+        };
+        let flushed =
+            Engine::open_read_only(&data_dir.state()).and_then(|state| load_applied(&state));
+        if !flushed.is_ok_and(|(_, stored)| is_refounded(stored.membership())) {
+            return Ok(None);
+        }
+        drop(data_dir);
+        // The log may know better.
+        Ok(Some(Self::open(path)?).filter(|member| is_refounded(&member.membership)))
+    }
+
+    pub fn cluster_id(&self) -> u64 {
+        self.data_dir.identity.cluster_id
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.mvcc.horizon.revision
+    }
+
+    /// The members as the newest entry has them.
+    pub fn members(&self) -> Vec<Member> {
+        list_members(&self.membership)
+    }
+
+    /// This member; without name and URLs if it was removed.
+    pub fn own(&self) -> Member {
+        let id = self.data_dir.identity.member_id;
+        let own = self.members().into_iter().find(|member| member.id == id);
+        own.unwrap_or_default()
+    }
+
+    /// Known after [`crate::restore`] and [`force_new_cluster`], until [`Self::found`].
+    pub fn predecessor(&self) -> Result<Option<Predecessor>, RestoreError> {
+        let row = self.engine.get(Family::Meta, PREDECESSOR)?;
+        Ok(row.and_then(|row| serde_json::from_slice(&row).ok()))
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RestoreError> {
+        let request = RangeRequest {
+            range: KeyRange::single(Bytes::copy_from_slice(key)),
+            ..RangeRequest::default()
+        };
+        let found = range::range(&self.engine, self.mvcc.horizon, &request).map_err(unexpected)?;
+        Ok(found.kvs.into_iter().next().map(|kv| kv.value))
+    }
+
+    /// Makes the data a new cluster of one. A crash leaves the old member, or all of the new cluster.
+    pub fn found(self, new: NewCluster) -> Result<(), RestoreError> {
+        let mut writes = WriteSet::default();
+        // An alarm would refuse the puts.
+        alarm::clear(&self.engine, &mut writes)?;
+        self.engine.commit(&writes)?;
+        writes.clear();
+        let mut mvcc = Mvcc::load(&self.engine)?;
+        mvcc.horizon.revision = mvcc.horizon.revision.max(new.revision);
+        for (key, value) in new.puts {
+            let put = Command::Put(PutRequest {
+                key,
+                value,
+                ..PutRequest::default()
+            });
+            apply(&mut mvcc, &self.engine, &mut writes, self.term, put)?.map_err(unexpected)?;
+        }
+        mvcc.horizon.compacted = mvcc.horizon.revision;
+        mvcc.save(&mut writes);
+        writes.delete(Family::Meta, PREDECESSOR);
+        let identity = Identity::new(new.cluster_id, random_id());
+        let info = MemberInfo {
+            name: new.name,
+            peer_urls: new.peer_urls,
+            // With it the data no longer count as refounded.
+            incarnation: identity.incarnation,
+            ..MemberInfo::default()
+        };
+        self.become_only_member(identity, info, writes)
+    }
+
+    fn become_only_member(
+        self,
+        identity: Identity,
+        info: MemberInfo,
+        mut writes: WriteSet,
+    ) -> Result<(), RestoreError> {
+        let Self {
+            engine, data_dir, ..
+        } = self;
+        let (member, path) = (identity.member_id, data_dir.path().to_owned());
+        let failed = |source| RestoreError::Io {
+            path: path.clone(),
+            source,
+        };
+        let members = BTreeMap::from([(member, info)]);
+        adopt_members(&engine, &mut writes, self.last, members)?;
+        drop(engine);
+        let vote = log_id(self.term, self.last.index);
+        LogStorage::found(&data_dir.next_log().map_err(failed)?, member, vote)?;
+        data_dir.adopt_identity(identity).map_err(failed)
+    }
+}
+
+/// Makes a surviving member's data a new cluster of one, with new ids. Everything that is in its log is kept, also
+/// what it does not know to be committed: it may have been acknowledged. Whether there was anything to do; a member
+/// that is alone already is left as it is.
+pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
+    let stopped = StoppedMember::open(path)?;
+    let (own, members) = (stopped.own(), stopped.members());
+    if members == std::slice::from_ref(&own) {
+        return Ok(false);
+    }
+    let info = MemberInfo {
+        name: own.name,
+        peer_urls: own.peer_urls,
+        client_urls: own.client_urls,
+        ..MemberInfo::default()
+    };
+    let (cluster_id, mut writes) = (stopped.cluster_id(), WriteSet::default());
+    Predecessor {
+        cluster_id,
+        members,
+    }
+    .save(&mut writes);
+    let (identity, last) = (Identity::new(random_id(), random_id()), stopped.last);
+    stopped.become_only_member(identity, info, writes)?;
+    tracing::warn!(
+        cluster = format!("{:x}", identity.cluster_id),
+        member = format!("{:x}", identity.member_id),
+        revision_of_entry = last.index,
+        "made a new cluster of one from this member's data; members of the old one cannot join it"
+    );
+    Ok(true)
+}
+
+fn random_id() -> u64 {
+    rand::rng().random_range(1..u64::MAX)
+}
+
+fn unexpected(error: impl std::fmt::Display) -> EngineError {
+    EngineError::Io(error.to_string())
+}
+
+/// The inner error is the command's refusal.
+fn apply(
+    mvcc: &mut Mvcc,
+    engine: &Engine,
+    writes: &mut WriteSet,
+    term: u64,
+    command: Command,
+) -> Result<Result<(), crate::Error>, EngineError> {
+    let effects = &mut Effects::default();
+    let outcome = mvcc.apply(engine, writes, effects, term, command, Answer::Unwanted)?;
+    Ok(outcome.map(drop))
+}
+
+/// Applies all that the log holds; the id of its last entry, and the newest members.
+fn replay(engine: &Engine, log: &mut Offline) -> io::Result<(LogId, Membership)> {
+    let failed = |error: EngineError| io::Error::other(error);
+    let mut mvcc = Mvcc::load(engine).map_err(failed)?;
+    let (applied, stored) = load_applied(engine).map_err(failed)?;
+    let (mut last, mut members) = (applied, stored.membership().clone());
+    let mut writes = WriteSet::default();
+    log.read_after(applied, &mut |entry| {
+        last = Some(entry.log_id);
+        match entry.payload {
+            Payload::Normal(proposal) => {
+                for command in proposal.into_batch().commands {
+                    let term = entry.log_id.leader_id.term;
+                    // Refusals are answers, too.
+                    let _ = apply(&mut mvcc, engine, &mut writes, term, command).map_err(failed)?;
+                }
+                mvcc.save(&mut writes);
+                engine.commit(&writes).map_err(failed)?;
+                writes.clear();
+            }
+            Payload::Membership(newer) => members = newer,
+            Payload::Blank => {}
+        }
+        Ok(())
+    })?;
+    let last = last.ok_or_else(|| io::Error::other("the member holds no state"))?;
+    Ok((last, members))
+}

@@ -1,0 +1,98 @@
+//! The master on this machine, for commands that work on its data directory: installed as a service, or not.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+
+use super::install;
+use crate::cli::{self, Command, DATA_DIR, ServerArgs};
+use crate::service::{self, Service};
+use crate::{data_dir, machine};
+
+pub struct LocalMaster {
+    pub data_dir: PathBuf,
+    /// The configuration of the service, if that runs on this directory.
+    pub installed: Option<Box<ServerArgs>>,
+}
+
+impl LocalMaster {
+    /// The master in the directory that is named, or else the installed one, or else the one in the default directory.
+    pub fn find(named: Option<&Path>) -> Result<Self> {
+        let installed = match installed() {
+            // Another master's configuration is no reason to fail.
+            Err(_) if named.is_some() => None,
+            found => found?,
+        };
+        // A service runs in the root directory.
+        let its_dir = installed
+            .as_ref()
+            .map(|args| Path::new("/").join(&args.data_dir));
+        let data_dir = named.map(Path::to_owned).or(its_dir.clone());
+        let data_dir = data_dir.unwrap_or_else(|| DATA_DIR.into());
+        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let is_it = its_dir.is_some_and(|its| real(&its) == real(&data_dir));
+        Ok(Self {
+            data_dir,
+            installed: installed.filter(|_| is_it),
+        })
+    }
+
+    pub fn server(&self) -> PathBuf {
+        self.data_dir.join("server")
+    }
+
+    /// Whether [`Self::while_stopped`] stops and starts it.
+    pub fn is_service(&self) -> bool {
+        self.installed.is_some() && service::systemd_runs()
+    }
+
+    /// Does `work` while no master runs on the directory. A service is stopped before, and started and waited for afterwards;
+    /// if the work fails, only if it ran before.
+    pub async fn while_stopped<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let data_dir = self.data_dir.clone();
+        let work = move || {
+            let _seized = data_dir::seize(&data_dir)?;
+            data_dir::check(&data_dir)?;
+            work()
+        };
+        if !self.is_service() {
+            return tokio::task::spawn_blocking(work).await?;
+        }
+        let service = Service::SERVER;
+        ensure!(
+            machine::is_root(),
+            "stopping {} needs root: use sudo",
+            service.name()
+        );
+        let ran = service.property("ActiveState")? != "inactive";
+        println!("Stopping {}.", service.name());
+        service.control(&["stop"])?;
+        let outcome = tokio::task::spawn_blocking(work).await?;
+        match &outcome {
+            Ok(_) => install::start(service).await?,
+            Err(_) if ran => drop(service.control(&["start", "--no-block"])?),
+            Err(_) => {}
+        }
+        outcome
+    }
+}
+
+fn installed() -> Result<Option<Box<ServerArgs>>> {
+    let file = Service::SERVER.config_file();
+    if !file.exists() {
+        return Ok(None);
+    }
+    let line = vec![
+        "xebec".into(),
+        "server".into(),
+        "--config".into(),
+        file.into(),
+    ];
+    Ok(match cli::parse(line, [])?.command {
+        Command::Server(args) => Some(args),
+        _ => None,
+    })
+}

@@ -1,0 +1,114 @@
+//! `xebec cluster`: restore, reset and rejoin, each as one command on a master.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use tokio::task::spawn_blocking;
+
+use super::local_master::LocalMaster;
+use super::token;
+use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
+use crate::cli::{ClusterArgs, TokenRole};
+use crate::join_token::JoinToken;
+use crate::masters::{self, Restore};
+
+/// How long the token lasts that a rejoin makes: a master that is not installed is started by hand.
+const TOKEN_TTL: &str = "1h";
+
+pub async fn run(args: RecoveryArgs) -> Result<()> {
+    let master = LocalMaster::find(args.data_dir.as_deref())?;
+    match args.command {
+        RecoveryCommand::Restore { file, token } => restore(&master, file, parse(token)?).await?,
+        RecoveryCommand::Reset => reset(&master).await?,
+        RecoveryCommand::Rejoin { join, token } => rejoin(&master, join, parse(token)?).await?,
+    }
+    match master.is_service() {
+        true => println!("This master is ready."),
+        false => println!("Start `xebec server` with its usual flags."),
+    }
+    Ok(())
+}
+
+fn parse(token: Option<String>) -> Result<Option<JoinToken>> {
+    let token = token.filter(|token| !token.is_empty());
+    token
+        .map(|token| token.parse())
+        .transpose()
+        .context("--token")
+}
+
+async fn restore(master: &LocalMaster, file: PathBuf, token: Option<JoinToken>) -> Result<()> {
+    let server = master.server();
+    let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref()));
+    let prepared = prepared.await?.context("nothing was restored")?;
+    let commit = move || {
+        let aside = prepared.commit()?;
+        println!("The snapshot is restored, and this master is the cluster's only one.");
+        tell_what_follows(aside.as_deref());
+        Ok(())
+    };
+    master.while_stopped(commit).await
+}
+
+async fn reset(master: &LocalMaster) -> Result<()> {
+    let server = existing(master)?;
+    let reset = move || {
+        let aside = masters::reset_store(&server)?;
+        println!("This master is the cluster's only one.");
+        tell_what_follows(Some(&aside));
+        Ok(())
+    };
+    master.while_stopped(reset).await
+}
+
+fn tell_what_follows(aside: Option<&Path>) {
+    if let Some(aside) = aside {
+        println!(
+            "Its old data are in {}; delete them when all is well.",
+            aside.display()
+        );
+    }
+    println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
+}
+
+async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<JoinToken>) -> Result<()> {
+    let server = existing(master)?;
+    let url = url.or_else(|| masters::successor(&server)).context(
+        "this master was not told of a restore or reset: name a master of the cluster with --join https://MASTER:6443",
+    )?;
+    let token = match token {
+        Some(token) => token,
+        None => make_token(&master.data_dir, &url).await.with_context(|| {
+            format!(
+                "cannot make a token at {url}; name another master with --join, or give --token from `xebec token create \
+                 --role server`"
+            )
+        })?,
+    };
+    println!("Rejoining the cluster at {url}.");
+    let request = move || masters::request_rejoin(&server, &url, &token);
+    master.while_stopped(request).await
+}
+
+async fn make_token(data_dir: &Path, url: &str) -> Result<JoinToken> {
+    let cluster = ClusterArgs::at(data_dir);
+    let client = cluster.client_of(url).await?;
+    token::create(
+        &cluster,
+        client,
+        TokenRole::Server,
+        TOKEN_TTL,
+        "xebec cluster rejoin",
+    )
+    .await
+}
+
+fn existing(master: &LocalMaster) -> Result<PathBuf> {
+    let server = master.server();
+    ensure!(
+        server.is_dir(),
+        "there is no master in {}: run this as root on a master, or name its --data-dir",
+        master.data_dir.display()
+    );
+    Ok(server)
+}

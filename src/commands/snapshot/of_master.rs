@@ -1,0 +1,110 @@
+//! What `xebec snapshot save` finds out by itself on a master: the store's address, the certificates, the file.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
+use kube::config::Kubeconfig;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::DEFAULT_ENDPOINT;
+use crate::cli::ClusterArgs;
+use crate::cli::snapshot::SaveArgs;
+use crate::commands::local_master::LocalMaster;
+use crate::commands::member;
+
+const API_LIMIT: Duration = Duration::from_secs(5);
+const DEFAULT_CLIENT_PORT: u16 = 2379;
+
+/// The flags for the master on this machine, unless they name a member.
+pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
+    if args.endpoints.is_some() {
+        return Ok(args);
+    }
+    // With a file alone it also saves from an `xebec store` at its default address.
+    let may_be_store = args.file.is_some() && args.data_dir.is_none();
+    let (master, endpoint) = match find(args.data_dir.as_deref()).await {
+        Err(_) if may_be_store && store_listens().await => return Ok(args),
+        found => found?,
+    };
+    if may_be_store && !endpoint.ends_with(DEFAULT_ENDPOINT) && store_listens().await {
+        return Ok(args);
+    }
+    let tls = master.server().join("tls/etcd");
+    Ok(SaveArgs {
+        file: Some(args.file.map_or_else(|| new_file(&master), Ok)?),
+        data_dir: None,
+        endpoints: Some(endpoint),
+        cacert: Some(tls.join("server-ca.crt")),
+        cert: Some(tls.join("client.crt")),
+        key: Some(tls.join("client.key")),
+    })
+}
+
+async fn store_listens() -> bool {
+    TcpStream::connect(DEFAULT_ENDPOINT).await.is_ok()
+}
+
+/// The master and the URL of its store.
+async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
+    let master = LocalMaster::find(data_dir)?;
+    let cluster = ClusterArgs::at(&master.data_dir);
+    let kubeconfig = Kubeconfig::read_from(cluster.path()).ok().with_context(|| {
+        format!(
+            "cannot read {}, and nothing is named with --endpoints: run this as root on a master, or name its --data-dir",
+            cluster.path().display()
+        )
+    })?;
+    let endpoint = match timeout(API_LIMIT, client_url(&cluster)).await {
+        Ok(Ok(url)) => url,
+        // A master that waits for a majority serves its store, but no API.
+        _ => {
+            let installed = master.installed.as_ref();
+            let port = installed.map_or(DEFAULT_CLIENT_PORT, |args| args.store_client_port);
+            let address = address(&kubeconfig).context("the admin kubeconfig names no address")?;
+            (port != 0).then(|| format!("https://{}", SocketAddr::new(address, port)))
+        }
+    };
+    ensure!(
+        endpoint.is_some(),
+        "this master runs with --store-client-port 0: give it a port, or use one of its scheduled snapshots"
+    );
+    Ok((master, endpoint.unwrap_or_default()))
+}
+
+async fn client_url(cluster: &ClusterArgs) -> Result<Option<String>> {
+    let all = member::list(&cluster.client().await?).await?;
+    let own = all
+        .members
+        .into_iter()
+        .find(|member| member.id == all.own.id);
+    Ok(own.context("it is no member")?.client_urls.pop())
+}
+
+fn address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {
+    let url = kubeconfig
+        .clusters
+        .first()?
+        .cluster
+        .as_ref()?
+        .server
+        .as_ref()?;
+    let api: SocketAddr = url.strip_prefix("https://")?.parse().ok()?;
+    Some(api.ip())
+}
+
+/// A name that the retention of scheduled snapshots leaves alone.
+fn new_file(master: &LocalMaster) -> Result<PathBuf> {
+    let installed = master.installed.as_ref();
+    let folder = installed.and_then(|args| args.snapshots.etcd_snapshot_dir.as_ref());
+    let folder = folder.map_or_else(
+        || master.server().join("snapshots"),
+        |folder| Path::new("/").join(folder),
+    );
+    atomic_file::private_folder(&folder)?;
+    let time = Timestamp::now().strftime("%Y-%m-%dT%H%M%S%.3fZ");
+    Ok(folder.join(format!("on-demand-{time}.snapshot")))
+}

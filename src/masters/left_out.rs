@@ -1,0 +1,165 @@
+//! Masters that a restore or reset left out: they would be a second cluster with the same CA, so they stop when they are
+//! shown a signed notice of it, and do not start again.
+//!
+//! Notices arrive at the store's peer port, which is open also while a master waits for a majority.
+
+mod notice;
+mod peer_port;
+mod present;
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Result, anyhow, ensure};
+use tokio::sync::watch;
+
+use notice::{Key, Notice};
+pub use peer_port::PeerPort;
+pub use present::present_reset;
+
+/// The notice that stopped this master, below `DATA_DIR/server`.
+pub const FILE: &str = "left-out.json";
+
+/// Whether this master was left out. Clones share it.
+#[derive(Clone, Default)]
+pub struct LeftOut {
+    /// The id of this master's cluster, once its store is open.
+    cluster: Arc<OnceLock<u64>>,
+    notice: watch::Sender<Option<Notice>>,
+}
+
+/// The response to a notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+enum Response {
+    /// This master stops for good.
+    Stopped = 1,
+    /// Its cluster is not among those that the notice ends.
+    OtherCluster = 2,
+    BadSignature = 3,
+    TryAgain = 4,
+}
+
+impl LeftOut {
+    /// Takes notices for this cluster from now on. An error if one has ended it before.
+    pub fn admit(&self, server: &Path, cluster: u64) -> Result<()> {
+        self.cluster.get_or_init(|| cluster);
+        shown(server, cluster).map_or(Ok(()), |notice| Err(last_words(server, &notice)))
+    }
+
+    /// Returns when this master must stop, with what it says then.
+    pub async fn wait(&self, server: &Path) -> anyhow::Error {
+        let mut notices = self.notice.subscribe();
+        let notice = notices.wait_for(Option::is_some).await.ok();
+        let notice = notice.and_then(|notice| notice.clone());
+        last_words(server, &notice.expect("`self` holds the sender"))
+    }
+
+    /// Acts on a signed notice. Writes a file.
+    fn receive(&self, server: &Path, signed: &[u8]) -> Response {
+        let (Some(cluster), Ok(key)) = (self.cluster.get(), Key::read(server)) else {
+            return Response::TryAgain;
+        };
+        let Some(notice) = key.verify(signed) else {
+            tracing::warn!("ignored a notice of a cluster reset: its signature is wrong");
+            return Response::BadSignature;
+        };
+        if !notice.ends(*cluster) {
+            return Response::OtherCluster;
+        }
+        let saved = atomic_file::write_private(&server.join(FILE), notice.to_json());
+        self.notice.send_replace(Some(notice));
+        // With a full disk it stops all the same, and is told again after its next start.
+        saved.map_or(Response::TryAgain, |()| Response::Stopped)
+    }
+}
+
+fn read(server: &Path) -> Option<Notice> {
+    serde_json::from_slice(&std::fs::read(server.join(FILE)).ok()?).ok()
+}
+
+/// The notice that has ended this cluster, if this master was shown one.
+fn shown(server: &Path, cluster: u64) -> Option<Notice> {
+    read(server).filter(|notice| notice.ends(cluster))
+}
+
+/// The API of the master that told this one to stop.
+pub fn successor(server: &Path) -> Option<String> {
+    read(server).map(|notice| notice.api)
+}
+
+/// A second reset would make a second cluster.
+pub fn refuse_reset(server: &Path, cluster: u64) -> Result<()> {
+    let api = shown(server, cluster).map(|notice| notice.api);
+    ensure!(
+        api.is_none(),
+        "the cluster was restored or reset already, and runs at {}: run `{}` here. If that cluster is lost too, delete {} \
+         and try again",
+        api.unwrap_or_default(),
+        super::rejoin::command(server),
+        server.join(FILE).display()
+    );
+    Ok(())
+}
+
+fn last_words(server: &Path, notice: &Notice) -> anyhow::Error {
+    anyhow!(
+        "the cluster was restored or reset without this master, and now runs at {}. This master's data are outdated, so it \
+         does not serve. To make it a master again, run `{}` on this machine",
+        notice.api,
+        super::rejoin::command(server)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn master(key: &str) -> tempfile::TempDir {
+        let server = tempfile::tempdir().unwrap();
+        atomic_file::write_private(&server.path().join(notice::KEY_FILE), key).unwrap();
+        server
+    }
+
+    #[test]
+    fn only_a_signed_notice_that_names_its_cluster_stops_a_master() {
+        // Cluster 1 was reset to 2, and that to 3.
+        let sign = |key: &str, cluster, replaces: &[u64]| {
+            let notice = Notice {
+                cluster,
+                replaces: replaces.iter().copied().collect(),
+                api: "https://192.0.2.11:6443".to_owned(),
+            };
+            Key::read(master(key).path()).unwrap().sign(&notice)
+        };
+        let (older, newer) = (sign("key", 2, &[1]), sign("key", 3, &[1, 2]));
+        let changed = String::from_utf8_lossy(&older[32..]).replace("[1]", "[3]");
+        let changed = [&older[..32], changed.as_bytes()].concat();
+        for (cluster, signed, expect) in [
+            (1, older.clone(), Response::Stopped),
+            (1, newer.clone(), Response::Stopped),
+            (2, newer.clone(), Response::Stopped),
+            (2, older.clone(), Response::OtherCluster),
+            (3, older, Response::OtherCluster),
+            (3, newer, Response::OtherCluster),
+            (3, sign("key", 3, &[3]), Response::OtherCluster),
+            (3, changed, Response::BadSignature),
+            (1, sign("another key", 2, &[1]), Response::BadSignature),
+            (1, Vec::new(), Response::BadSignature),
+        ] {
+            let (directory, left_out) = (master("key"), LeftOut::default());
+            let server = directory.path();
+            assert_eq!(left_out.receive(server, &signed), Response::TryAgain);
+            left_out.admit(server, cluster).unwrap();
+            assert_eq!(left_out.receive(server, &signed), expect);
+            let stops = expect == Response::Stopped;
+            assert_eq!(left_out.wait(server).now_or_never().is_some(), stops);
+            assert_eq!(LeftOut::default().admit(server, cluster).is_err(), stops);
+            assert_eq!(refuse_reset(server, cluster).is_err(), stops);
+            // It has rejoined.
+            LeftOut::default().admit(server, 3).unwrap();
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Notices on the store's peer port: told from the members' protocol by their first bytes, behind the same mutual TLS.
+//!
+//! A notice is `MAGIC | length (u16) | signed notice`, its response one byte. To a member of 0.2 the magic is the length of a
+//! frame that is too large: it closes the connection.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use raft_store::{PeerListener, PeerNetwork, PeerStream, Tcp};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+
+use super::LeftOut;
+
+const MAGIC: [u8; 4] = *b"RSET";
+/// How long a caller may take to show what it wants.
+const FIRST_BYTES_LIMIT: Duration = Duration::from_secs(5);
+/// Connections that have not shown it yet.
+const MAX_UNSORTED: usize = 64;
+
+type Stream = Box<dyn PeerStream>;
+
+/// The network of a master's member.
+#[derive(Clone)]
+pub struct PeerPort {
+    pub tcp: Tcp,
+    /// `DATA_DIR/server`
+    pub server: PathBuf,
+    pub left_out: LeftOut,
+}
+
+#[async_trait]
+impl PeerNetwork for PeerPort {
+    async fn dial(&self, url: &str) -> io::Result<Stream> {
+        self.tcp.dial(url).await
+    }
+
+    async fn listen(&self, url: &str) -> io::Result<Box<dyn PeerListener>> {
+        Ok(Box::new(Listener {
+            inner: self.tcp.listen(url).await?,
+            port: self.clone(),
+            unsorted: JoinSet::new(),
+        }))
+    }
+}
+
+struct Listener {
+    inner: Box<dyn PeerListener>,
+    port: PeerPort,
+    unsorted: JoinSet<Option<Stream>>,
+}
+
+#[async_trait]
+impl PeerListener for Listener {
+    async fn accept(&mut self) -> io::Result<Stream> {
+        loop {
+            tokio::select! {
+                stream = self.inner.accept(), if self.unsorted.len() < MAX_UNSORTED => {
+                    let sorted = timeout(FIRST_BYTES_LIMIT, self.port.clone().sort(stream?));
+                    self.unsorted.spawn(async { sorted.await.ok()?.ok()? });
+                }
+                Some(sorted) = self.unsorted.join_next() => {
+                    if let Ok(Some(stream)) = sorted {
+                        return Ok(stream);
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl PeerPort {
+    /// Answers a notice; returns any other connection unread.
+    async fn sort(self, stream: Stream) -> io::Result<Option<Stream>> {
+        // Larger reads pass the buffer by.
+        let mut stream = BufReader::with_capacity(MAGIC.len(), stream);
+        if stream.fill_buf().await? != MAGIC {
+            return Ok(Some(Box::new(stream)));
+        }
+        stream.consume(MAGIC.len());
+        let mut signed = vec![0; stream.read_u16().await?.into()];
+        stream.read_exact(&mut signed).await?;
+        let response = spawn_blocking(move || self.left_out.receive(&self.server, &signed));
+        stream.write_u8(response.await? as u8).await?;
+        stream.shutdown().await.map(|()| None)
+    }
+}
+
+/// Shows a signed notice to whoever listens at a peer URL; its response.
+pub async fn show(tcp: &Tcp, url: &str, signed: &[u8]) -> io::Result<u8> {
+    let length = u16::try_from(signed.len()).map_err(io::Error::other)?;
+    let mut stream = tcp.dial(url).await?;
+    let request = [&MAGIC[..], &length.to_be_bytes(), signed].concat();
+    stream.write_all(&request).await?;
+    stream.flush().await?;
+    stream.read_u8().await
+}

@@ -1,0 +1,136 @@
+//! Shows the notice of the last restore or reset to the former members' addresses, until each has stopped or rejoined.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use api_server::StoreTls;
+use bytes::Bytes;
+use futures::future::join_all;
+use health::Check;
+use raft_store::{KeyRange, PutRequest, RangeRequest, Store, Tcp};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::notice::{Key, Notice};
+use super::{Response, peer_port};
+use crate::masters::member::peer_tls;
+use crate::masters::reset::record::{self, Record};
+
+/// Short, since two former masters that come back together accept writes until they are told.
+const PERIOD: Duration = Duration::from_secs(1);
+const RESPONSE_LIMIT: Duration = Duration::from_secs(3);
+
+/// Runs until `stop`. `api` is where this master serves.
+pub fn present_reset(
+    store: &Store,
+    server: PathBuf,
+    tls: &StoreTls,
+    api: SocketAddr,
+    check: Check,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let presenter = Presenter {
+        store: store.clone(),
+        server,
+        tcp: Tcp::new(peer_tls(tls)),
+        api: format!("https://{api}"),
+    };
+    async move {
+        let supervised = check.supervise(stop.clone(), || presenter.run());
+        stop.run_until_cancelled(supervised).await;
+    }
+}
+
+struct Presenter {
+    store: Store,
+    server: PathBuf,
+    tcp: Tcp,
+    api: String,
+}
+
+impl Presenter {
+    async fn run(&self) -> Result<()> {
+        let mut warned = BTreeSet::new();
+        loop {
+            if let Some(record) = self.record()? {
+                if record.unaware.is_empty() {
+                    // Only a stopped master makes a new record.
+                    return std::future::pending().await;
+                }
+                self.present(record, &mut warned).await?;
+            }
+            sleep(PERIOD).await;
+        }
+    }
+
+    /// From this member's own state, which needs no majority. A member that joins has none until it has caught up.
+    fn record(&self) -> Result<Option<Record>> {
+        let found = self.store.range_serializable(&RangeRequest {
+            range: KeyRange::single(Bytes::from_static(record::KEY)),
+            ..RangeRequest::default()
+        })?;
+        let record = found.kvs.first();
+        let record = record.and_then(|kv| serde_json::from_slice::<Record>(&kv.value).ok());
+        Ok(record.filter(|record| record.cluster == self.store.status().cluster_id))
+    }
+
+    async fn present(&self, mut record: Record, warned: &mut BTreeSet<String>) -> Result<()> {
+        let signed = Key::read(&self.server)?.sign(&Notice {
+            cluster: record.cluster,
+            replaces: record.replaces.clone(),
+            api: self.api.clone(),
+        });
+        let members = self.store.status().members;
+        let before = record.unaware.len();
+        let started = members.iter().filter(|member| !member.name.is_empty());
+        for url in started.flat_map(|member| &member.peer_urls) {
+            record.unaware.remove(url);
+        }
+        let urls = Vec::from_iter(record.unaware.clone());
+        let shown = urls.iter();
+        let shown =
+            shown.map(|url| timeout(RESPONSE_LIMIT, peer_port::show(&self.tcp, url, &signed)));
+        for (url, response) in urls.iter().zip(join_all(shown).await) {
+            let is_joining = members.iter().any(|member| member.peer_urls.contains(url));
+            match response {
+                Ok(Ok(byte)) if byte == Response::Stopped as u8 => {
+                    tracing::info!(
+                        url,
+                        "a master that was left out has stopped: `xebec cluster rejoin` there brings it back"
+                    );
+                    record.unaware.remove(url);
+                }
+                Ok(Ok(byte))
+                    if byte == Response::OtherCluster as u8
+                        && !is_joining
+                        && warned.insert(url.clone()) =>
+                {
+                    tracing::warn!(
+                        url,
+                        "a master of another cluster with the same CA runs at a former member's address: stop it, or run `xebec cluster rejoin --join URL` there"
+                    );
+                }
+                _ => {}
+            }
+        }
+        if record.unaware.len() < before {
+            self.save(&record).await;
+        }
+        Ok(())
+    }
+
+    /// A write that fails, or that undoes another master's, costs no more than further notices.
+    async fn save(&self, record: &Record) {
+        let put = self.store.put(PutRequest {
+            key: Bytes::from_static(record::KEY),
+            value: record.to_json().into(),
+            ..PutRequest::default()
+        });
+        if let Err(error) = put.await {
+            tracing::debug!(%error, "the record of the reset was not updated");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! A master with outdated data joins its cluster again. `xebec cluster rejoin` leaves a request, and the next start carries
+//! it out, since only that knows the master's name and address. The old data are moved aside once the cluster has agreed.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use super::join::{self, Joined};
+use super::left_out;
+use super::member::Member;
+use super::reset::STORE;
+use super::staging::{self, Staging};
+use crate::cli::{DATA_DIR, ServerArgs};
+use crate::join_token::JoinToken;
+
+/// The request, below `DATA_DIR/server`.
+pub const FILE: &str = "rejoin.json";
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    url: String,
+    token: String,
+}
+
+/// What an operator types to rejoin this master.
+pub fn command(server: &Path) -> String {
+    match server.parent().filter(|dir| *dir != Path::new(DATA_DIR)) {
+        Some(dir) => format!("xebec cluster rejoin --data-dir {}", dir.display()),
+        None => "xebec cluster rejoin".to_owned(),
+    }
+}
+
+/// Makes the next start join the cluster of the master at `url`.
+pub fn request(server: &Path, url: &str, token: &JoinToken) -> Result<()> {
+    staging::finish(server)?;
+    staging::check_movable(server, STORE)?;
+    let request = serde_json::to_vec(&Request {
+        url: url.to_owned(),
+        token: token.to_string(),
+    })?;
+    Ok(atomic_file::write_private(&server.join(FILE), request)?)
+}
+
+pub fn cancel(server: &Path) -> Result<()> {
+    Ok(atomic_file::remove(&server.join(FILE))?)
+}
+
+/// Carries out a request, if there is one. One that fails is dropped, and the master is as it was.
+pub async fn carry_out(
+    args: &ServerArgs,
+    server: &Path,
+    member: &Member<'_>,
+) -> Result<Option<Joined>> {
+    let request = match std::fs::read(server.join(FILE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+    let joined = async {
+        let Request { url, token } = serde_json::from_slice(&request)?;
+        let staging = Staging::begin(server)?;
+        let joined = join::join(args, &url, &token.parse()?, &staging.path(), member).await?;
+        anyhow::Ok((staging, joined))
+    };
+    let joined = joined.await.or_else(|error| cancel(server).and(Err(error)));
+    let (staging, joined) =
+        joined.context("this master did not rejoin, and its data are unchanged")?;
+    if let Some(aside) = staging.commit(&[STORE, left_out::FILE, FILE])? {
+        tracing::info!(folder = %aside.display(), "moved this master's old data aside");
+    }
+    Ok(Some(joined))
+}
