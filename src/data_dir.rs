@@ -9,19 +9,18 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::version::{self, Version};
 
-/// The folders that Xebec makes in a data directory, each with something that every version leaves in it.
-pub const PARTS: [(&str, &str); 2] = [("server", "tls"), ("agent", "pki")];
+/// The folders that Xebec makes in a data directory.
+const PARTS: [&str; 2] = ["server", "agent"];
 const VERSION: &str = "version";
 /// A process that was killed has ended within this.
 const END_LIMIT: Duration = Duration::from_secs(5);
 
-/// Refuses data whose version is too far from this program's.
+/// Refuses data of a version that is too far ahead of this program's.
 pub fn check(data_dir: &Path) -> Result<()> {
-    for (part, sign) in PARTS {
+    for part in PARTS {
         let folder = data_dir.join(part);
-        let last = recorded(&folder)?.or(folder.join(sign).exists().then_some(version::FIRST));
-        if let Some(last) = last {
-            version::check_step(&last, &version::own())
+        if let Some(last) = recorded(&folder)? {
+            version::check_data(&last, &version::own())
                 .with_context(|| format!("{} was last used by Xebec {last}", folder.display()))?;
         }
     }

@@ -11,7 +11,15 @@ pub fn own() -> Version {
     Version::parse(env!("CARGO_PKG_VERSION")).expect("cargo has checked it")
 }
 
-/// Refuses a change by more than one minor version, up or down.
+/// Refuses stopped data that `to` cannot open: those of every earlier version open, those of the next minor version too.
+pub fn check_data(last_used_by: &Version, to: &Version) -> Result<()> {
+    match last_used_by <= to {
+        true => Ok(()),
+        false => check_step(last_used_by, to),
+    }
+}
+
+/// Refuses a change of a running cluster by more than one minor version, up or down.
 pub fn check_step(from: &Version, to: &Version) -> Result<()> {
     let (low, high) = (from.min(to), from.max(to));
     let between = match high.major - low.major {
@@ -24,8 +32,8 @@ pub fn check_step(from: &Version, to: &Version) -> Result<()> {
     let (major, minor) = between.unwrap_or_default();
     ensure!(
         between.is_none(),
-        "{from} cannot change to {to} in one step: a version reads the data and messages of its neighbours only; go to \
-         {major}.{minor} first"
+        "{from} cannot change to {to} in one step: a running cluster, and the way back, go one minor version at a time; \
+         go to {major}.{minor} first"
     );
     Ok(())
 }
@@ -72,6 +80,20 @@ mod tests {
                 .as_deref()
                 .and_then(|text| text.rsplit("go to ").next());
             assert_eq!(advice, first, "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn stopped_data_open_in_every_later_version_and_in_the_one_before() {
+        for (last, to, opens) in [
+            ("0.1.0", "0.3.0", true),
+            ("0.1.0", "2.4.0", true),
+            ("0.3.0", "0.3.0", true),
+            ("0.4.2", "0.3.0", true),
+            ("0.5.0", "0.3.0", false),
+        ] {
+            let checked = check_data(&last.parse().unwrap(), &to.parse().unwrap());
+            assert_eq!(checked.is_ok(), opens, "{last} in {to}");
         }
     }
 

@@ -10,6 +10,7 @@ use raft_store::{
     Error, EventKind, KeyRange, KeyValue, PutRequest, RangeRequest, Store, WatchRequest,
 };
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::life;
 use crate::version::{self, FORMATS, Version};
@@ -20,6 +21,8 @@ const PREFIX: &str = "/xebec/versions/";
 const BOTH: &str = "/xebec/";
 /// The wait after a call of the store that failed.
 const RETRY: Duration = Duration::from_millis(500);
+/// The sign of life of a master that has stopped is gone within this, even if a new leader gave its lease more time.
+const SIGN_EXPIRES_WITHIN: Duration = Duration::from_secs(15);
 
 /// The write that records this master's version.
 pub fn record(name: &str) -> PutRequest {
@@ -61,7 +64,8 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Begins to follow them. Refuses to go on beside a master whose version is too far from this one's.
+    /// Begins to follow them. Refuses to go on beside a master whose version is too far from this one's, unless that is an
+    /// older one that has stopped.
     pub async fn negotiate(store: &Store, name: &str) -> Result<Self> {
         let mut heard = Heard::default();
         // Masters that have been silent since before records were kept.
@@ -73,10 +77,14 @@ impl Versions {
         heard.0.insert(name.to_owned(), (i64::MAX, version::own()));
         let (sender, heard) = watch::channel(heard);
         read(store, &sender).await?;
+        let deadline = Instant::now() + SIGN_EXPIRES_WITHIN;
         for member in &members {
-            if let Some((1.., theirs)) = heard.borrow().0.get(&member.name) {
-                version::check_step(theirs, &version::own())
-                    .with_context(|| format!("the master {} runs Xebec {theirs}", member.name))?;
+            while let Some(refusal) = conflict(store, &member.name, &heard)? {
+                if Instant::now() >= deadline {
+                    return Err(refusal);
+                }
+                tokio::time::sleep(RETRY).await;
+                read(store, &sender).await?;
             }
         }
         tokio::spawn(follow(store.clone(), sender));
@@ -105,6 +113,25 @@ impl Versions {
             format.what, format.since
         ))
     }
+}
+
+/// Why this master cannot run beside the one of this name, as long as that one's sign of life is there.
+fn conflict(
+    store: &Store,
+    name: &str,
+    heard: &watch::Receiver<Heard>,
+) -> Result<Option<anyhow::Error>> {
+    let Some((1.., theirs)) = heard.borrow().0.get(name).cloned() else {
+        return Ok(None);
+    };
+    let runs = || format!("the master {name} runs Xebec {theirs}");
+    version::check_data(&theirs, &version::own()).with_context(runs)?;
+    let sign = store.range_serializable(&RangeRequest {
+        range: KeyRange::single(Bytes::from(format!("{}{name}", life::PREFIX))),
+        ..RangeRequest::default()
+    })?;
+    let step = version::check_step(&theirs, &version::own()).with_context(runs);
+    Ok(step.err().filter(|_| !sign.kvs.is_empty()))
 }
 
 /// Reads this member's own state, which needs no leader; answers its revision.

@@ -90,6 +90,17 @@ impl Cluster {
         Self::start_in(directory, &ALONE, false)
     }
 
+    /// A control plane on a master's snapshot, with that master's token.
+    pub fn from_snapshot(snapshot: &Path, token: &str) -> Result<Self> {
+        let directory = directory()?;
+        let mut restore = Command::new(binary()?);
+        restore.args(["snapshot", "restore"]).arg(snapshot);
+        let store = directory.path().join("server/store");
+        run(restore.arg("--data-dir").arg(store), "")?.ok()?;
+        let token = format!("--token={token}");
+        Self::start_in(directory, &[&ALONE[..], &[&token]].concat(), false)
+    }
+
     fn start(flags: &[&str], with_node: bool) -> Result<Self> {
         Self::start_in(directory()?, flags, with_node)
     }
@@ -297,9 +308,17 @@ pub fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// The released binary, unpacked; none if it does not lie beside the project.
+/// The commits of all releases, oldest first.
+pub const RELEASES: [&str; 2] = ["3386ab4", "e5104f9"];
+
+/// The binary of the last release, from which a running cluster is upgraded.
 pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
-    let packed = repository().join("../shared/released/3386ab4/xebec.xz");
+    released_at(RELEASES[RELEASES.len() - 1], directory)
+}
+
+/// The binary of one of [`RELEASES`], unpacked; none if it does not lie beside the project.
+pub fn released_at(commit: &str, directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
+    let packed = repository().join(format!("../shared/released/{commit}/xebec.xz"));
     if !packed.is_file() {
         return Ok(None);
     }

@@ -20,7 +20,8 @@ mod websocket;
 pub use background::Background;
 pub use certificates::Certificates;
 pub use cluster::{
-    Cluster, binary, clean_data, example_images, provide_images, released, repository,
+    Cluster, RELEASES, binary, clean_data, example_images, provide_images, released, released_at,
+    repository,
 };
 pub use command::{Output, cache, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_5, python_clients};

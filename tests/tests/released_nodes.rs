@@ -1,13 +1,14 @@
-//! Nodes that joined with a released version go on while their cluster is upgraded: one before the master, one after it. Needs
-//! root, and that version's binary beside the project; without it there is nothing to test.
+//! Nodes of the last release go on while their cluster is upgraded: one before the master, one after it. Stopped nodes of every
+//! release start with this version. Needs root, and the released binaries beside the project; without them there is nothing to test.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tests::{
-    Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes,
-    released, run,
+    Kubectl, Machine, Network, RELEASES, WEB, across_nodes, binary, contains, eventually,
+    ready_nodes, released, released_at, run,
 };
 
 /// What a busy machine may take for one step.
@@ -19,14 +20,8 @@ fn containers(kubectl: &Kubectl) -> Result<String> {
     kubectl.run(&format!("get pods -l app=web -o {path}"))
 }
 
-#[test]
-fn nodes_of_the_released_version_go_on_through_an_upgrade() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    let Some(old) = released(&directory)? else {
-        eprintln!("skipped: no released binary lies beside the project");
-        return Ok(());
-    };
-    let network = Network::new()?;
+/// A master and two workers of that version, each with a pod.
+fn cluster_of(old: PathBuf, network: &Network) -> Result<(Kubectl, [Machine; 3])> {
     let first = network.host(10)?;
     let server = format!("https://{}:6443", first.address);
     let advertise = [format!("--advertise-address={}", first.address)];
@@ -41,12 +36,46 @@ fn nodes_of_the_released_version_go_on_through_an_upgrade() -> Result<()> {
         format!("--server={server}"),
         format!("--token={}", secret.trim()),
     ];
-    let mut late =
-        Machine::start_program(old.clone(), network.host(11)?, "agent", NODES[1], &join)?;
-    let mut early = Machine::start_program(old, network.host(12)?, "agent", NODES[2], &join)?;
+    let one = Machine::start_program(old.clone(), network.host(11)?, "agent", NODES[1], &join)?;
+    let two = Machine::start_program(old, network.host(12)?, "agent", NODES[2], &join)?;
     ready_nodes(&kubectl, NODES.len())?;
     kubectl.run_with("apply -f -", WEB)?;
     across_nodes(&kubectl, &NODES)?;
+    Ok((kubectl, [master, one, two]))
+}
+
+#[test]
+fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
+    for release in RELEASES {
+        let directory = tempfile::tempdir()?;
+        let Some(old) = released_at(release, &directory)? else {
+            eprintln!("skipped: the binary of {release} does not lie beside the project");
+            continue;
+        };
+        let network = Network::new()?;
+        let (kubectl, mut machines) = cluster_of(old, &network)?;
+        let before = containers(&kubectl)?;
+        for machine in &mut machines {
+            machine.process.take().context("not running")?.stop()?;
+        }
+        for machine in &mut machines {
+            machine.program = binary()?;
+            machine.spawn()?;
+        }
+        goes_on(&kubectl, &before).context(release)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn nodes_of_the_released_version_go_on_through_an_upgrade() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(old) = released(&directory)? else {
+        eprintln!("skipped: no released binary lies beside the project");
+        return Ok(());
+    };
+    let network = Network::new()?;
+    let (kubectl, [mut master, mut late, mut early]) = cluster_of(old, &network)?;
     let before = containers(&kubectl)?;
 
     early.upgrade(binary()?)?;
@@ -120,9 +149,9 @@ spec:
 
 /// That version bound pods to nodes and gave their claims no volumes.
 #[test]
-fn pods_that_the_released_version_left_without_volumes_get_them() -> Result<()> {
+fn pods_that_the_first_release_left_without_volumes_get_them() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let Some(old) = released(&directory)? else {
+    let Some(old) = released_at(RELEASES[0], &directory)? else {
         eprintln!("skipped: no released binary lies beside the project");
         return Ok(());
     };

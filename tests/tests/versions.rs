@@ -1,10 +1,13 @@
 //! Masters of different versions: what they may write, and which steps are refused.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use tests::{Machine, Network, binary, contains, eventually, released, run, token, xebec};
+use anyhow::{Context, Result, ensure};
+use tests::{
+    Kubectl, Machine, Network, RELEASES, binary, contains, eventually, released_at, run, xebec,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const DEFINITION: &str = "
@@ -21,52 +24,80 @@ const CREATE: &str = "create --raw /apis/example.com/v1/widgets -f -";
 const WIDGET: &str =
     r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w"}}"#;
 
-#[test]
-fn custom_resources_are_written_only_while_every_master_can_read_them() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    let Some(old) = released(&directory)? else {
-        eprintln!("skipped: no released binary lies beside the project");
-        return Ok(());
+/// Three masters of the first release, and a kubectl for the first of them.
+fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>)> {
+    let start = |last, name, flags: &[String]| {
+        Machine::start_program(old.to_owned(), network.host(last)?, "server", name, flags)
     };
-    let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
-    let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
+    let mut first = start(11, "first", &flags)?;
     let kubectl = first.kubectl()?;
-    kubectl.run_with("apply -f -", DEFINITION)?;
-    let written = || {
-        eventually("it is written", PATIENCE, || {
-            kubectl.run_with(CREATE, WIDGET)
-        })
+    let kubeconfig = first.kubeconfig();
+    let old_xebec = |arguments: &[&str]| {
+        let mut command = Command::new(old);
+        command.args(arguments).arg("--kubeconfig").arg(&kubeconfig);
+        run(&mut command, "")?.ok()
     };
-    let refused = || {
-        eventually("it is refused", PATIENCE, || {
-            contains(&kubectl.fail(CREATE, WIDGET)?, "second runs 0.1.0")
-        })
-    };
-    written()?;
-    let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+    let secret = old_xebec(&["token", "create", "--role=server"])?;
     flags.extend([
         format!("--join=https://{}:6443", first.host.address),
         format!("--token={}", secret.trim()),
     ]);
-    let mut second =
-        Machine::start_program(old.clone(), network.host(12)?, "server", "second", &flags)?;
-    refused()?;
-    eventually("both are healthy", PATIENCE, || {
-        contains(&xebec(&first.kubeconfig(), &["status"])?, "0.1.0")
-    })?;
-    second.upgrade(binary()?)?;
-    written()?;
-    second.upgrade(old)?;
-    refused()?;
-    eventually("it is removed", PATIENCE, || {
-        xebec(&first.kubeconfig(), &["member", "remove", "second"])
-    })?;
-    written().map(drop)
+    let mut masters = vec![first];
+    for (last, name) in [(12, "second"), (13, "third")] {
+        let mut master = start(last, name, &flags)?;
+        master.kubectl()?;
+        eventually("it votes and lives", PATIENCE, || {
+            let endpoints = kubectl.run("get endpoints kubernetes -o yaml")?;
+            contains(&endpoints, &master.host.address.to_string())?;
+            let members = old_xebec(&["member", "list"])?;
+            ensure!(!members.contains("learner"), "{members}");
+            Ok(())
+        })?;
+        masters.push(master);
+    }
+    Ok((kubectl, masters))
 }
 
 #[test]
-fn data_of_a_distant_version_are_left_alone() -> Result<()> {
+fn a_cluster_skips_a_version_only_when_it_is_stopped() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(old) = released_at(RELEASES[0], &directory)? else {
+        eprintln!("skipped: no released binary lies beside the project");
+        return Ok(());
+    };
+    let network = Network::new()?;
+    let (kubectl, mut masters) = three_masters(&old, &network)?;
+    masters[0].upgrade(binary()?)?;
+    let mut refused = masters[0].process.take().context("not running")?;
+    eventually("it ends", PATIENCE, || refused.ended()?.context("it runs"))?;
+    contains(&refused.tail(), "go to 0.2 first")?;
+
+    // Killed, so that their signs of life stay in the store.
+    masters[1].kill()?;
+    masters[2].kill()?;
+    for master in &mut masters[..2] {
+        master.program = binary()?;
+        master.spawn()?;
+    }
+    eventually("the cluster is back", PATIENCE, || {
+        kubectl.run_with("apply -f -", DEFINITION)
+    })?;
+    // The third could still come back with its old version.
+    eventually("a custom resource is refused", PATIENCE, || {
+        contains(&kubectl.fail(CREATE, WIDGET)?, "third runs 0.1.0")
+    })?;
+    let kubeconfig = masters[0].kubeconfig();
+    eventually("it is removed", PATIENCE, || {
+        xebec(&kubeconfig, &["member", "remove", "third"])
+    })?;
+    eventually("it is written", PATIENCE, || {
+        kubectl.run_with(CREATE, WIDGET).map(drop)
+    })
+}
+
+#[test]
+fn data_of_a_much_later_version_are_left_alone() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = directory.path().join("server");
     std::fs::create_dir(&server)?;

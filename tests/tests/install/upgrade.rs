@@ -23,7 +23,7 @@ pub fn there_and_back(
     let key =
         first.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")?;
     for machine in machines {
-        // The first release finds its address by this alone.
+        // The last release may need it to find its address.
         machine.run("ip route add default dev eth0")?;
         machine.run(&format!(
             "mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"
@@ -40,18 +40,12 @@ pub fn there_and_back(
     let directory = tempfile::tempdir()?;
     if let Some(older) = released(&directory)? {
         first.give(&older)?;
-        first.kubectl("autoscale deployment hello --min=3 --max=3")?;
-        contains(
-            &first.fail("xebec upgrade ./xebec")?,
-            "horizontalpodautoscalers (1)",
-        )?;
-        first.kubectl("delete hpa hello")?;
     } else {
         first.run("cp /usr/bin/xebec .; echo >>xebec")?;
     }
     let said = first.run("xebec upgrade --settle 0s ./xebec")?;
     ensure!(said.matches(": healthy").count() == 3, "{said}");
-    // The first release has no `upgrade`: the package brings it, and restarts nothing.
+    // The package restarts nothing.
     let before = first.invocation()?;
     first.run("dpkg --install xebec_*.deb")?;
     ensure!(before == first.invocation()?);

@@ -1,7 +1,9 @@
 //! What released versions stored opens whole, and what hung there goes on.
 //!
-//! A folder for each format: the data directory of a master without a node, and all objects that it held as `kubectl` showed
-//! them then.
+//! A folder for each release: the data directory of a master without a node, and all objects that it held as `kubectl` showed
+//! them then; snapshots; the data directory of `xebec store`, and its keys.
+
+mod store;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{Cluster, Kubectl, contains, eventually, repository, run};
+use tests::{Cluster, Kubectl, contains, eventually, repository};
 
 /// What two busy cores may take for anything in here.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -24,26 +26,43 @@ const ITS_OWN: [&str; 5] = [
 ];
 
 fn file(name: &str) -> PathBuf {
-    repository().join("tests/tests/released/3386ab4").join(name)
+    repository().join("tests/tests/released").join(name)
+}
+
+fn unpacked(name: &str) -> Result<Vec<u8>> {
+    let output = Command::new("xz").arg("-dc").arg(file(name)).output()?;
+    ensure!(output.status.success(), "{name} cannot be unpacked");
+    Ok(output.stdout)
 }
 
 #[test]
-fn data_of_format_1_opens_whole_and_goes_on() -> Result<()> {
-    let cluster = Cluster::from_archive(&file("server-data.tar.xz"))?;
+fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
+    let cluster = Cluster::from_archive(&file("3386ab4/server-data.tar.xz"))?;
     let kubectl = cluster.kubectl()?;
-    everything_is_there(&kubectl)?;
+    everything_is_there(&kubectl, "3386ab4")?;
     a_definition_comes_alive(&kubectl)?;
     what_hung_goes_on(&kubectl)
 }
 
+#[test]
+fn a_master_of_0_2_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
+    let opened = Cluster::from_archive(&file("e5104f9/server-data.tar.xz"))?;
+    let token = std::fs::read_to_string(opened.data_dir().join("server/token"))?;
+    let snapshot = tempfile::NamedTempFile::new()?;
+    std::fs::write(&snapshot, unpacked("e5104f9/server.snapshot.xz")?)?;
+    let restored = Cluster::from_snapshot(snapshot.path(), token.trim())?;
+    for cluster in [opened, restored] {
+        let kubectl = cluster.kubectl()?;
+        everything_is_there(&kubectl, "e5104f9")?;
+        kubectl.run("delete boats.harbour.example --all -n harbour --timeout=60s")?;
+    }
+    Ok(())
+}
+
 /// Objects keep their identity, and what users wrote into them.
-fn everything_is_there(kubectl: &Kubectl) -> Result<()> {
-    let text = run(
-        Command::new("xz").arg("-dc").arg(file("objects.json.xz")),
-        "",
-    )?
-    .ok()?;
-    let before: Vec<Value> = serde_json::from_str(&text)?;
+fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
+    let objects = unpacked(&format!("{release}/objects.json.xz"))?;
+    let before: Vec<Value> = serde_json::from_slice(&objects)?;
     ensure!(before.len() > 200, "{} objects", before.len());
     let mut by_kind: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for object in &before {
