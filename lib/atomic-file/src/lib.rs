@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// What could not be done to which file.
@@ -84,8 +84,25 @@ fn explain<T>(action: &'static str, path: &Path, outcome: io::Result<T>) -> Resu
     })
 }
 
-/// Writes a file in one go.
+/// Whether the file is durably there with this content, and with `mode` but for what a umask takes from others.
+fn is_there(target: &Path, bytes: &[u8], mode: u32) -> io::Result<bool> {
+    let found = fs::symlink_metadata(target)?;
+    let similar = found.is_file() && found.len() == bytes.len() as u64;
+    let differences = (found.mode() & 0o7777) ^ mode;
+    if !similar || differences & !(mode & 0o077) != 0 || fs::read(target)? != bytes {
+        return Ok(false);
+    }
+    // Its writer may have been killed before it had synced the name.
+    File::open(target)?.sync_all()?;
+    File::open(target.with_file_name("."))?.sync_all()?;
+    Ok(true)
+}
+
+/// Writes a file in one go. One that is unchanged is left alone, so that this succeeds on a full disk.
 pub fn write(target: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
+    if is_there(target, bytes.as_ref(), mode).unwrap_or(false) {
+        return Ok(());
+    }
     let mut draft = Draft::create(target, mode)?;
     draft.append(bytes.as_ref())?;
     draft.finish()
@@ -119,6 +136,24 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn a_file_is_replaced_only_if_content_or_mode_differ() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("key");
+        write(&file, "old", 0o700).unwrap();
+        for (content, mode, replaced) in [
+            ("old", 0o700, false),
+            ("new", 0o700, true),
+            ("new", 0o600, true),
+            ("new", 0o700, true),
+        ] {
+            let before = fs::metadata(&file).unwrap().ino();
+            write(&file, content, mode).unwrap();
+            let after = fs::metadata(&file).unwrap().ino();
+            assert_eq!(before != after, replaced, "{content} {mode:o}");
+        }
+    }
 
     #[test]
     fn an_unfinished_draft_changes_nothing_and_blocks_nothing() {
