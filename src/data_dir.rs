@@ -46,12 +46,14 @@ pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let used = File::open(data_dir).and_then(|used| used.lock_shared().map(|()| used));
     let used = used.with_context(|| format!("cannot lock {}", data_dir.display()))?;
     check(data_dir)?;
-    if recorded(&folder)? != Some(version::own()) {
-        atomic_file::write(
-            &folder.join(VERSION),
-            format!("{}\n", version::own()),
-            0o600,
-        )?;
+    // Certificates may have to be renewed before the store is opened.
+    raft_store::release_reserve_for_start(&folder.join("store"));
+    let version = format!("{}\n", version::own());
+    match atomic_file::write(&folder.join(VERSION), version, 0o600) {
+        Err(error) if error.source.kind() == ErrorKind::StorageFull => {
+            tracing::warn!(%error, "the disk is full: the version is recorded at the next start");
+        }
+        written => written?,
     }
     Ok(used)
 }

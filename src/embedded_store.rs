@@ -1,5 +1,7 @@
 //! The embedded datastore, behind the trait that the control plane knows.
 
+mod essential;
+
 use std::path::PathBuf;
 
 use api_server::{
@@ -12,6 +14,8 @@ use raft_store as store;
 use tokio::sync::watch;
 
 use crate::masters;
+use essential::is_essential;
+pub use essential::is_terminating;
 
 /// A member of the embedded store as the control plane's datastore.
 pub struct EmbeddedStore {
@@ -156,6 +160,28 @@ fn event(event: &store::Event) -> StoreEvent {
     }
 }
 
+async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
+    let request = store::TxnRequest {
+        compare: txn.compares.into_iter().map(compare).collect(),
+        success: txn.then.into_iter().map(operation).collect(),
+        failure: txn.otherwise.into_iter().map(operation).collect(),
+        fence: txn.fence.as_deref().map(parse_fence).transpose()?,
+    };
+    let answer = member.txn(request).await.map_err(error)?;
+    let gets = answer
+        .responses
+        .into_iter()
+        .filter_map(|response| match response {
+            store::ResponseOp::Range(found) => Some(found.kvs.into_iter().next().map(entry)),
+            _ => None,
+        });
+    Ok(TxnResult {
+        succeeded: answer.succeeded,
+        revision: revision(answer.revision),
+        gets: gets.collect(),
+    })
+}
+
 struct EmbeddedWatch(store::Watcher);
 
 #[async_trait]
@@ -223,25 +249,26 @@ impl Store for EmbeddedStore {
                 return Err(StoreError::Unavailable(why));
             }
         }
-        let request = store::TxnRequest {
-            compare: txn.compares.into_iter().map(compare).collect(),
-            success: txn.then.into_iter().map(operation).collect(),
-            failure: txn.otherwise.into_iter().map(operation).collect(),
-            fence: txn.fence.as_deref().map(parse_fence).transpose()?,
+        if !self.store.is_out_of_space() {
+            return run(&self.store, txn).await;
+        }
+        if is_essential(&txn) {
+            match run(&self.store.with_reserve(), txn.clone()).await {
+                // An alarm refuses these too.
+                Err(StoreError::NoSpace) => {}
+                outcome => return outcome,
+            }
+        }
+        // A transaction whose conditions fail needs no space: "already exists" is how a start learns that its objects are there.
+        let conditions = Txn {
+            compares: txn.compares.clone(),
+            otherwise: txn.otherwise.clone(),
+            ..Txn::default()
         };
-        let answer = self.store.txn(request).await.map_err(error)?;
-        let gets = answer
-            .responses
-            .into_iter()
-            .filter_map(|response| match response {
-                store::ResponseOp::Range(found) => Some(found.kvs.into_iter().next().map(entry)),
-                _ => None,
-            });
-        Ok(TxnResult {
-            succeeded: answer.succeeded,
-            revision: revision(answer.revision),
-            gets: gets.collect(),
-        })
+        match run(&self.store, conditions).await? {
+            failed if !failed.succeeded => Ok(failed),
+            _ => run(&self.store, txn).await,
+        }
     }
 
     async fn watch(

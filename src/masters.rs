@@ -4,6 +4,7 @@
 
 mod bundle;
 mod certificates;
+mod disk;
 mod endpoint;
 mod join;
 mod kept;
@@ -20,6 +21,7 @@ mod versions;
 
 pub use bundle::complete as complete_take_over;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
+pub use disk::monitor as monitor_disk;
 pub use endpoint::Masters;
 pub use join::begin;
 pub use kept::{adopt, follow as follow_keys, keep_bundle};

@@ -56,7 +56,7 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// Size of the state above which writes that need space are refused; 0 = no quota.
     pub quota_backend_bytes: u64,
-    /// Free space of the disk below which they are refused, too; 0 = do not look.
+    /// Free space below which the disk is low: they are refused, too, unless a majority of the voters has more; 0 = do not look.
     pub disk_reserve_bytes: u64,
     pub block_cache_bytes: usize,
     /// Size of one file of the log, bytes. Some of them are kept for members that were away.

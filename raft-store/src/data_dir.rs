@@ -19,7 +19,8 @@ const LOCK: &str = "LOCK";
 const LOG: &str = "log";
 const STATE: &str = "state";
 const SNAPSHOTS: &str = "snap";
-const BALLAST: &str = "ballast";
+/// A file that only takes up space.
+pub const BALLAST: &str = "ballast";
 
 /// Who the member is, and which of its directories count: one file, replaced as a whole, so that a state that was
 /// taken over or a cluster founded anew is there completely or not at all.
@@ -169,9 +170,10 @@ impl DataDir {
         self.path.join(SNAPSHOTS)
     }
 
-    /// A file that only takes up space.
-    pub fn ballast(&self) -> PathBuf {
-        self.path.join(BALLAST)
+    /// Where the log of the member in `path` lies, without opening it.
+    pub fn log_in(path: &Path) -> Option<PathBuf> {
+        let identity = read_identity(path).ok()??;
+        Some(generation(path, LOG, identity.log_generation))
     }
 
     /// A directory that does not exist, for a state that may take the place of the present one.

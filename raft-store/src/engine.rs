@@ -62,7 +62,9 @@ fn failed(error: rocksdb::Error) -> EngineError {
 impl Engine {
     /// Opens or creates the database in `path`.
     pub fn open(path: &Path, block_cache_bytes: usize) -> Result<Self, EngineError> {
-        let mut options = Options::default();
+        // Btrfs never frees what RocksDB preallocates, and on a nearly full disk it takes what other files need.
+        let options = Options::default().get_options_from_string("allow_fallocate=false");
+        let mut options = options.map_err(failed)?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);

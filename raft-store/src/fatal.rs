@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 #[allow(clippy::disallowed_methods)]
 pub fn end_process(what: &str, error: &dyn Display) -> ! {
     let text = error.to_string();
-    let advice = if text.contains("No space left") || text.contains("os error 28") {
+    let advice = if crate::disk::is_disk_full(error) {
         "the disk is full: make room and start again; nothing acknowledged is lost"
     } else {
         "what is on disk is no longer known to this process: look at the disk, then start again"

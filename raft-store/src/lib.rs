@@ -8,6 +8,7 @@ mod command;
 mod config;
 mod data_dir;
 mod descriptors;
+mod disk;
 mod engine;
 mod error;
 mod fatal;
@@ -33,6 +34,7 @@ mod watch;
 
 pub use config::{Bootstrap, Config, OpenError};
 pub use descriptors::place_for;
+pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};
 pub use metrics::Metrics;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};

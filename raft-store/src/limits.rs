@@ -161,10 +161,16 @@ pub const SCAN_READAHEAD_BYTES: usize = 512 * 1024;
 pub const QUOTA_BACKEND_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 /// The state is measured again after writes of this size, bytes.
 pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
-/// Free space of the disk below which writes are refused, bytes: room for the log and for flushes under way.
+/// Free space below which a disk is low, bytes: room for the log and for flushes under way.
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
-/// Space kept for a start on a full disk, bytes: one log segment and what the state's database writes when opened.
-pub const BALLAST_BYTES: u64 = 16 * 1024 * 1024;
+/// Free inodes below which it is low.
+pub const DISK_RESERVE_INODES: u64 = 256;
+/// Space that is held for a full disk, bytes: for starts, and for the writes that free it.
+pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
+/// Inodes that are held for it.
+pub const BALLAST_INODES: u64 = 192;
+/// How long a member's word about its disk counts, and its response to another's.
+pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
 /// Time between two looks at the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -8,6 +8,7 @@ mod auto_compaction;
 mod bootstrap;
 mod compaction;
 mod corruption;
+mod disk_monitor;
 pub(crate) mod driver;
 mod gather;
 #[cfg(test)]
@@ -19,8 +20,8 @@ mod long_range;
 mod members;
 mod open;
 pub(crate) mod proposals;
+mod quota;
 pub(crate) mod read_index;
-mod space;
 mod to_leader;
 
 use std::fmt;
@@ -34,6 +35,7 @@ use tokio::task::JoinHandle;
 
 use crate::command::{Command, Outcome};
 use crate::data_dir::DataDir;
+use crate::disk::Disk;
 use crate::mvcc::engine::EngineError;
 use crate::mvcc::rows::Rows;
 use crate::mvcc::{Failure, range, txn, validate};
@@ -50,14 +52,16 @@ use leader_leases::LeaderLeases;
 use lessor::Lessor;
 pub use long_range::LongRange;
 use proposals::Proposals;
+use quota::Quota;
 use read_index::ReadIndex;
-use space::Space;
 use to_leader::ToLeader;
 
 /// One member of the store. Cheap to clone; the last clone that goes away stops it.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
+    /// A low disk does not refuse the writes of this handle.
+    uses_reserve: bool,
 }
 
 struct Inner {
@@ -76,7 +80,8 @@ struct Inner {
     cleaned: Receiver<i64>,
     /// Tasks that end with the member.
     background: Mutex<Vec<JoinHandle<()>>>,
-    space: Arc<Space>,
+    quota: Arc<Quota>,
+    disk: Arc<Disk>,
     metrics: Metrics,
     config: Config,
     data_dir: Arc<DataDir>,
@@ -94,6 +99,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         self.hub.close();
         self.proposals.close();
+        self.disk.close();
     }
 }
 
@@ -409,6 +415,7 @@ impl Store {
     pub async fn shutdown(&self) {
         self.hand_over().await;
         self.inner.hub.close();
+        self.inner.disk.close();
         self.inner.node.stop().await;
         let background = std::mem::take(&mut *self.inner.background.lock());
         for task in background {

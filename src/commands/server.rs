@@ -228,13 +228,15 @@ async fn start(
     if args.store_client_port != 0 {
         serve_store(args, identified, &store, tls, lifetime).await?;
     }
-    await_quorum(&store, &identified.health).await;
+    let health = &identified.health;
+    monitor_disk(&store, server, health, lifetime);
+    await_quorum(&store, health).await;
     let name = &identified.node_name;
-    let versions = masters::Versions::negotiate(&store, name).await?;
+    let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
-    let living = masters::follow_signs(store.clone());
+    let living = masters::follow_signs(store.clone(), health);
     let (snapshots, saving) =
-        backups::schedule(&args.snapshots, &store, server, name, &identified.health).unzip();
+        backups::schedule(&args.snapshots, &store, server, name, health).unzip();
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),
@@ -247,14 +249,11 @@ async fn start(
         server: server.to_owned(),
         pki: pki.clone(),
     };
+    let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
     let control_plane = ControlPlane::start(
         control_plane_config(args, identified, &settings, store.status().cluster_id),
         pki.clone(),
-        Arc::new(EmbeddedStore::new(
-            store.clone(),
-            server.to_owned(),
-            versions,
-        )),
+        Arc::new(embedded),
         leadership(&store),
         living,
         vec![Arc::new(extension), Arc::new(certificates)],
@@ -264,7 +263,7 @@ async fn start(
     let agent = async {
         settings.save(server)?;
         masters::keep_bundle(&store, server).await?;
-        follow_keys(&store, server, pki, &identified.health, lifetime);
+        follow_keys(&store, server, pki, health, lifetime);
         own_node::start(args, identified, &settings, &control_plane, stop)
     };
     let agent = match agent.await {
@@ -313,6 +312,12 @@ async fn await_quorum(store: &Store, health: &Health) {
         quorum.await;
     }
     check.pass();
+}
+
+fn monitor_disk(store: &Store, server: &Path, health: &Health, lifetime: &Lifetime) {
+    let stop = lifetime.shutdown.clone();
+    let monitor = masters::monitor_disk(store.clone(), server.to_owned(), health.clone(), stop);
+    lifetime.tasks.spawn(monitor);
 }
 
 fn follow_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {

@@ -166,7 +166,7 @@ async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Re
         success: vec![RequestOp::Put(put)],
         ..TxnRequest::default()
     };
-    Ok(store.txn(txn).await?.succeeded)
+    Ok(store.with_reserve().txn(txn).await?.succeeded)
 }
 
 /// The value of [`KEY`] that holds this bundle.

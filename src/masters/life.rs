@@ -2,6 +2,8 @@
 //!
 //! A new leader gives every lease its full time again, so the lease of the leader before it would hold too long: it asks
 //! each master itself, once, and again those that did not answer as long as their key is there.
+//!
+//! A master with a low disk keeps no key while the others can do without it, so that clients go to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use control_plane::LivingMasters;
 use futures::future::join_all;
+use health::Health;
 use raft_store::{
     Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store,
     TxnRequest, WatchRequest, Watcher,
@@ -34,7 +37,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// Keeps this master's sign until `stop`; then takes it away, so that nobody waits for its end.
 pub async fn keep_sign(store: Store, name: String, api: SocketAddr, stop: CancellationToken) {
-    let mut lease = 0;
+    let (store, mut lease) = (store.with_reserve(), 0);
     let keeping = async {
         loop {
             if let Err(error) = keep_one(&store, &name, api, &mut lease).await {
@@ -43,10 +46,7 @@ pub async fn keep_sign(store: Store, name: String, api: SocketAddr, stop: Cancel
             }
         }
     };
-    tokio::select! {
-        () = keeping => {}
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(keeping).await;
     if lease != 0
         && tokio::time::timeout(ANSWER_LIMIT, store.lease_revoke(lease))
             .await
@@ -56,13 +56,24 @@ pub async fn keep_sign(store: Store, name: String, api: SocketAddr, stop: Cancel
     }
 }
 
-/// Makes the sign and renews it until it is gone.
+fn has_stepped_back(store: &Store) -> bool {
+    let disk = store.disk_status();
+    disk.is_low && !disk.blocks_writes
+}
+
+/// Makes the sign and renews it until it is gone, or this master steps back: then its lease expires.
 async fn keep_one(
     store: &Store,
     name: &str,
     api: SocketAddr,
     lease: &mut i64,
 ) -> Result<(), Error> {
+    if has_stepped_back(store) {
+        store.put(super::versions::record(name)).await?;
+        while has_stepped_back(store) {
+            tokio::time::sleep(RENEW_EVERY).await;
+        }
+    }
     let ttl = TTL_SECONDS;
     *lease = store
         .lease_grant(LeaseGrantRequest { id: 0, ttl })
@@ -83,26 +94,32 @@ async fn keep_one(
     store.txn(with_version).await?;
     let mut ticks = tokio::time::interval(RENEW_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
+    while !has_stepped_back(store) {
         ticks.tick().await;
         if store.lease_keep_alive(*lease).await?.ttl <= 0 {
             return Err(Error::LeaseNotFound);
         }
     }
+    Ok(())
 }
 
 /// Follows which masters live: the addresses of their APIs by their names. Goes on as long as the store does.
-pub fn follow(store: Store) -> LivingMasters {
+pub fn follow(store: Store, health: &Health) -> LivingMasters {
     let (sender, living) = watch::channel(BTreeMap::new());
+    let task = health.check("master-endpoints", api_server::TASK_FIX);
     tokio::spawn(async move {
-        while !sender.is_closed() {
-            match follow_once(&store, &sender).await {
-                Err(Error::Stopped) => return,
-                Err(error) => tracing::debug!(%error, "the masters' signs are read anew"),
-                Ok(()) => return,
+        let done = CancellationToken::new();
+        let follow = || async {
+            while !sender.is_closed() {
+                match follow_once(&store, &sender).await {
+                    Ok(()) | Err(Error::Stopped) => break,
+                    Err(error) => tracing::debug!(%error, "the masters' signs are read anew"),
+                }
+                tokio::time::sleep(RETRY).await;
             }
-            tokio::time::sleep(RETRY).await;
-        }
+            done.cancel();
+        };
+        task.keep_running(done.clone(), follow).await;
     });
     living
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use health::{Check, Health};
 use raft_store::{
     Error, EventKind, KeyRange, KeyValue, PutRequest, RangeRequest, Store, WatchRequest,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::life;
 use crate::version::{self, FORMATS, Version};
@@ -66,7 +68,7 @@ pub struct Versions {
 impl Versions {
     /// Begins to follow them. Refuses to go on beside a master whose version is too far from this one's, unless that is an
     /// older one that has stopped.
-    pub async fn negotiate(store: &Store, name: &str) -> Result<Self> {
+    pub async fn negotiate(store: &Store, name: &str, health: &Health) -> Result<Self> {
         let mut heard = Heard::default();
         // Masters that have been silent since before records were kept.
         let members = store.status().members;
@@ -87,7 +89,8 @@ impl Versions {
                 read(store, &sender).await?;
             }
         }
-        tokio::spawn(follow(store.clone(), sender));
+        let task = health.check("master-versions", api_server::TASK_FIX);
+        tokio::spawn(follow(store.clone(), sender, task));
         let store = store.clone();
         Ok(Self { store, heard })
     }
@@ -146,10 +149,15 @@ async fn read(store: &Store, heard: &watch::Sender<Heard>) -> Result<i64, Error>
     Ok(answer.revision)
 }
 
-async fn follow(store: Store, heard: watch::Sender<Heard>) {
-    while !heard.is_closed() && !matches!(follow_once(&store, &heard).await, Err(Error::Stopped)) {
-        tokio::time::sleep(RETRY).await;
-    }
+async fn follow(store: Store, heard: watch::Sender<Heard>, task: Check) {
+    let done = CancellationToken::new();
+    let follow = || async {
+        while !heard.is_closed() && follow_once(&store, &heard).await != Err(Error::Stopped) {
+            tokio::time::sleep(RETRY).await;
+        }
+        done.cancel();
+    };
+    task.keep_running(done.clone(), follow).await;
 }
 
 async fn follow_once(store: &Store, heard: &watch::Sender<Heard>) -> Result<(), Error> {

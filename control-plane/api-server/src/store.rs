@@ -152,7 +152,7 @@ pub enum StoreError {
     /// The write may or may not have happened.
     #[error("the outcome of the write is unknown: {0}")]
     Unknown(String),
-    #[error("the store is out of space")]
+    #[error("the store is out of space: `xebec status` names the cause and the fix")]
     NoSpace,
     /// For good: nothing that is asked of it will be answered any more.
     #[error("the store was shut down")]

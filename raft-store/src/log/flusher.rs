@@ -4,12 +4,12 @@
 //! ([`Shared::flush_here`]): that spares two changes of thread, most of what a lone write waits for beside the disk.
 //!
 //! A write or sync that fails ends the process: after a failed `fsync` nobody knows what is on disk, so it is never
-//! tried again.
+//! tried again. Only the creation of a segment is repeated, for as long as the disk is full.
 
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ use super::record::{Record, seal};
 use super::segment::Directory;
 use super::spare::SpareMaker;
 use super::state::{Position, State};
+use crate::disk::{Disk, FOR_LOG};
 use crate::fatal::{end_process, ends_the_process};
 use crate::limits;
 use crate::metrics::Metrics;
@@ -87,6 +88,8 @@ pub struct Shared {
     sync_micros: AtomicU64,
     /// Told when enough segments have piled up that the state should be flushed and the log purged.
     checkpoint_due: Arc<tokio::sync::Notify>,
+    /// That of a running member.
+    pub disk: OnceLock<Arc<Disk>>,
     metrics: Metrics,
 }
 
@@ -107,6 +110,7 @@ impl Shared {
             writer: Mutex::new(None),
             member,
             checkpoint_due,
+            disk: OnceLock::new(),
             metrics,
         }
     }
@@ -184,9 +188,12 @@ impl Shared {
         written
     }
 
-    /// Writes what is queued on the calling thread, unless the disk is slow, or the flusher at work: then it goes on with
-    /// that.
+    /// Writes what is queued on the calling thread, unless the disk is slow or may be full, or the flusher at work: then it
+    /// goes on with that.
     pub fn flush_here(&self) {
+        if self.disk.get().is_some_and(|disk| disk.refuses_writes()) {
+            return self.wake();
+        }
         match self.writer.try_lock().as_deref_mut() {
             Some(Some(flusher)) if flusher.sync_time <= limits::LOG_SYNC_FLUSHED_HERE => {
                 flusher.flush_queued(self);
@@ -468,9 +475,14 @@ impl Flusher {
             );
         }
         lens.push(Record::Committed(self.committed).encode(&mut preamble));
-        let segment = self
-            .directory
-            .create(self.next_number, preamble.len() as u64 + len)?;
+        let create = || {
+            self.directory
+                .create(self.next_number, preamble.len() as u64 + len)
+        };
+        let segment = match shared.disk.get() {
+            Some(disk) => disk.retry_blocking(FOR_LOG, create)?,
+            None => create()?,
+        };
         let mut at = 0;
         for len in lens {
             at += seal(&mut preamble[at..at + len], segment.number, 0);
@@ -479,7 +491,9 @@ impl Flusher {
         self.segments.push(segment.number);
         let mut appender = Appender::new(&self.directory, segment, 0, &mut self.blocks)?;
         appender.append(&preamble, &mut self.blocks)?;
-        self.spares.wake();
+        if !shared.disk.get().is_some_and(|disk| disk.status().is_low) {
+            self.spares.wake();
+        }
         if self.segments.len() > limits::LOG_SEGMENTS_PER_CHECKPOINT {
             shared.checkpoint_due.notify_one();
         }

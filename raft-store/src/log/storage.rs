@@ -24,6 +24,7 @@ use super::spare::SpareMaker;
 use super::state::Position;
 use crate::config::OpenError;
 use crate::descriptors::patiently;
+use crate::disk::Disk;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::raft::{Entry, LogId, Payload, TypeConfig, Vote, Votes};
@@ -83,6 +84,11 @@ impl LogStorage {
             thread,
             sole_voter,
         })
+    }
+
+    /// From now on a full disk makes the log wait, not end the process.
+    pub fn wait_for_space_on(&self, disk: Arc<Disk>) {
+        self.shared.disk.get_or_init(|| disk);
     }
 
     pub fn enqueue(&self, records: impl Iterator<Item = Record>, waiter: Option<Waiter>) {

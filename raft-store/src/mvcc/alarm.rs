@@ -14,7 +14,7 @@ const PREFIX: &[u8] = b"alarm/";
 /// The alarms that are on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
-    /// With whether the member takes it back itself once the cause is gone.
+    /// With whether a member takes it back itself once the cause is gone: versions before 0.3 raise such alarms for a low disk.
     on: BTreeMap<(AlarmKind, u64), bool>,
 }
 

@@ -26,6 +26,7 @@ use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
 use super::upkeep::{checkpoint, publish, take_care};
 use crate::config::{Config, OpenError};
+use crate::disk::Disk;
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
 use crate::peer::{Me, PeerListener, PeerNetwork, Peers, Service, serve};
@@ -48,6 +49,7 @@ pub struct Parts {
     pub network: Arc<dyn PeerNetwork>,
     /// Where other members' snapshots are taken in.
     pub snapshots: PathBuf,
+    pub disk: Arc<Disk>,
     pub log: LogStorage,
     pub log_kept: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     pub state_machine: StateMachine,
@@ -221,6 +223,7 @@ async fn start(
         accepted: Accepted::default(),
         candidacy,
         incoming: Incoming::new(parts.snapshots, parts.me.cluster),
+        disk: parts.disk,
         heard,
     });
     let leadership = parts.leadership.subscribe();

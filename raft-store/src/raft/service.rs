@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use super::submit::{Verdict, submit_here};
 use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
 use crate::command::Origin;
+use crate::disk::Disk;
 use crate::mvcc::hash;
 use crate::peer::{
     Answer, Kind, Peers, Service, decode_append, decode_proposal, encode_append_answer,
@@ -58,6 +60,7 @@ pub struct PeerService {
     pub accepted: Accepted,
     pub candidacy: Arc<Candidacy>,
     pub incoming: Incoming,
+    pub disk: Arc<Disk>,
     /// Told when a leader was heard of.
     pub heard: watch::Sender<Instant>,
 }
@@ -66,17 +69,7 @@ pub struct PeerService {
 impl Service for PeerService {
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Answer {
         match kind {
-            Kind::Append => {
-                let request = decode_append(body).map_err(malformed)?;
-                // One that was deposed is not the leader that is heard of.
-                if request.vote >= self.raft.server_metrics().borrow_watched().vote {
-                    self.heard.send_replace(Instant::now());
-                }
-                let answer = self.raft.append_entries(request).await;
-                answer
-                    .map(|answer| encode_append_answer(&answer))
-                    .map_err(|_| Error::Stopped)
-            }
+            Kind::Append => self.append(body).await,
             Kind::Vote | Kind::PreVote if self.peers.is_removed(from) => Err(Error::MemberRemoved),
             Kind::Vote => json(&self.vote(parse(&body)?).await?),
             Kind::PreVote => json(&self.pre_vote(parse(&body)?).await?),
@@ -112,16 +105,53 @@ impl Service for PeerService {
                 let revision = revision.map_err(malformed)?;
                 json(&hash_kv(self.leases.view.load_full(), revision).await?)
             }
-            Kind::Members => json(&self.introduce()),
+            Kind::Members => {
+                if let (1.., Ok(notice)) = (from, parse(&body)) {
+                    self.disk.note(from, notice);
+                }
+                json(&self.introduce())
+            }
+            Kind::SnapshotBegin | Kind::SnapshotChunk if self.disk.status().is_low => {
+                no_space(limits::DISK_LOOK_INTERVAL).await
+            }
             Kind::SnapshotBegin => self.incoming.begin(body).await,
             Kind::SnapshotChunk => self.incoming.chunk(body).await,
-            Kind::SnapshotEnd => self.incoming.end(&self.raft, body).await,
+            // A failure to build the state from it would end the member.
+            Kind::SnapshotEnd => match self
+                .disk
+                .has_room_for(2 * self.incoming.received_bytes().await)
+            {
+                true => self.incoming.end(&self.raft, body).await,
+                false => no_space(limits::DISK_LOOK_INTERVAL).await,
+            },
             _ => Err(Error::Storage(format!("{kind:?} is not a call"))),
         }
     }
 }
 
+/// Refuses a call after a pause, since the caller repeats it at once.
+async fn no_space(pause: Duration) -> Answer {
+    tokio::time::sleep(pause).await;
+    Err(Error::NoSpace)
+}
+
 impl PeerService {
+    async fn append(&self, body: Bytes) -> Answer {
+        let request = decode_append(body).map_err(malformed)?;
+        // One that was deposed is not the leader that is heard of.
+        if request.vote >= self.raft.server_metrics().borrow_watched().vote {
+            self.heard.send_replace(Instant::now());
+        }
+        // Entries would pile up in memory. The leader sends them again.
+        if self.disk.is_waiting() {
+            return no_space(limits::HEARTBEAT).await;
+        }
+        let answer = self.raft.append_entries(request).await;
+        answer
+            .map(|answer| encode_append_answer(&answer))
+            .map_err(|_| Error::Stopped)
+    }
+
     async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
         let answer = self.raft.vote(request).await.map_err(stopped)?;
         if answer.vote_granted {

@@ -11,6 +11,7 @@ use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
 use super::types::{StoredMembership, TypeConfig, log_id};
+use crate::disk::{Disk, FOR_STATE};
 use crate::engine::Engine;
 use crate::limits;
 use crate::snapshot::{Header, Received, Source};
@@ -74,6 +75,7 @@ impl Kept {
 /// Makes the state durable, so that the log before it may go.
 pub struct SnapshotBuilder {
     pub engine: Arc<Engine>,
+    pub disk: Arc<Disk>,
     pub last_log_id: Option<super::LogId>,
     pub last_membership: StoredMembership,
     pub kept: Arc<Mutex<Kept>>,
@@ -83,8 +85,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = StateSnapshot;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
-        let engine = self.engine.clone();
-        crate::threads::spawn_blocking(move || engine.flush())
+        let (engine, disk) = (self.engine.clone(), self.disk.clone());
+        crate::threads::spawn_blocking(move || disk.retry_blocking(FOR_STATE, || engine.flush()))
             .await?
             .map_err(io::Error::other)?;
         let meta = SnapshotMeta {

@@ -17,6 +17,7 @@ use crate::Error;
 use crate::codec::{Reader, put_u64};
 use crate::command::{Batch, Outcome};
 use crate::data_dir::DataDir;
+use crate::disk::{Disk, FOR_STATE, is_disk_full};
 use crate::engine::{Engine, Snapshot};
 use crate::fatal::end_process;
 use crate::metrics::Metrics;
@@ -50,6 +51,8 @@ pub struct Outputs {
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
+    /// Told of a write that finds it full.
+    pub disk: Arc<Disk>,
     /// Term of the newest applied entry.
     pub term: watch::Sender<u64>,
     /// Its index.
@@ -167,21 +170,26 @@ impl StateMachine {
         self.outputs.removed.send_replace(removed);
     }
 
-    /// Writes what was applied and tells everyone: first the view, then events, then the answers.
-    fn publish(
-        &mut self,
-        effects: Effects,
-        answers: Vec<(Batch, Vec<Result<Outcome, Error>>)>,
-    ) -> Result<(), EngineError> {
-        let Some(applied) = self.applied else {
-            return Ok(());
-        };
+    /// Writes what was applied. After a flush that found the disk full, the engine refuses every batch whole until it has space.
+    async fn commit(&mut self, applied: LogId) -> Result<(), EngineError> {
         self.mvcc.save(&mut self.writes);
         save_log_id(&mut self.writes, applied);
         let started = std::time::Instant::now();
-        self.engine.commit(&self.writes)?;
+        let (engine, writes) = (&self.engine, &self.writes);
+        let commit = || std::future::ready(engine.commit(writes));
+        self.outputs.disk.retry(FOR_STATE, commit).await?;
         let took = started.elapsed().as_secs_f64();
         self.metrics.commit_seconds.observe(took);
+        Ok(())
+    }
+
+    /// Tells everyone what was written: first the view, then events, then the answers.
+    fn publish(
+        &mut self,
+        applied: LogId,
+        effects: Effects,
+        answers: Vec<(Batch, Vec<Result<Outcome, Error>>)>,
+    ) {
         let outcomes = answers.iter().flat_map(|(_, results)| results);
         self.metrics.note_outcomes(outcomes);
         self.show(|rows, writes| rows.note(writes));
@@ -202,7 +210,6 @@ impl StateMachine {
         self.outputs
             .term
             .send_if_modified(|current| std::mem::replace(current, term) != term);
-        Ok(())
     }
 }
 
@@ -278,9 +285,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut answers)
                 .map_err(io::Error::other)?;
         }
-        if let Err(error) = self.publish(effects, answers) {
-            // Some of it may have been written: only the log tells what the state should be.
-            end_process("writing the state", &error);
+        if let Some(applied) = self.applied {
+            match self.commit(applied).await {
+                Ok(()) => self.publish(applied, effects, answers),
+                // The member stops while it waits for space.
+                Err(error) if is_disk_full(&error) => return Err(io::Error::other(error)),
+                // Some of it may have been written: only the log tells what the state should be.
+                Err(error) => end_process("writing the state", &error),
+            }
         }
         responders
             .into_iter()
@@ -302,6 +314,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
             engine: self.engine.clone(),
+            disk: self.outputs.disk.clone(),
             last_log_id: self.applied,
             last_membership: self.membership.clone(),
             kept: self.kept.clone(),

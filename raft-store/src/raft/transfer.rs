@@ -118,6 +118,14 @@ impl Incoming {
         Ok(serde_json::to_vec(&offset).expect("it is JSON").into())
     }
 
+    /// Of the state that is being taken in.
+    pub async fn received_bytes(&self) -> u64 {
+        let transfer = self.transfer.lock().await;
+        transfer
+            .as_ref()
+            .map_or(0, |(_, receiver)| receiver.offset())
+    }
+
     /// Takes in a chunk.
     pub async fn chunk(&self, body: Bytes) -> Answer {
         let mut transfer = self.transfer.lock().await;

@@ -1,23 +1,58 @@
 //! The alarm calls of the store's face, and what room a write has.
 
-use super::space::NoRoom;
+use std::time::Duration;
+
 use crate::command::{Command, Outcome};
+use crate::mvcc::alarm;
 use crate::*;
 
 impl Store {
     /// The alarms of all members that are on.
     pub async fn alarms(&self) -> Result<AlarmResponse, Error> {
         self.inner.read_index.wait().await?;
-        let view = self.inner.view.load();
         Ok(AlarmResponse {
-            revision: view.horizon.revision,
-            alarms: view.alarms.list(),
+            revision: self.revision(),
+            alarms: self.known_alarms(),
         })
     }
 
-    /// The alarms that this member knows to be on, without asking anyone.
+    /// The alarms that this member knows to be on, without asking anyone. A member whose disk blocks writes is listed with
+    /// NOSPACE for as long as it does, so that etcd's tools show why.
     pub fn known_alarms(&self) -> Vec<Alarm> {
-        self.inner.view.load().alarms.list()
+        let mut alarms = self.inner.view.load().alarms.list();
+        for member_id in self.inner.disk.members(|notice| notice.blocks_writes) {
+            let kind = AlarmKind::NoSpace;
+            let alarm = Alarm { member_id, kind };
+            if !alarms.contains(&alarm) {
+                alarms.push(alarm);
+            }
+        }
+        alarms
+    }
+
+    /// Whether writes that need space are refused now, by an alarm or for a low disk.
+    pub fn is_out_of_space(&self) -> bool {
+        self.inner.disk.refuses_writes() || self.inner.view.load().alarms.has(AlarmKind::NoSpace)
+    }
+
+    /// This member's disk.
+    pub fn disk_status(&self) -> DiskStatus {
+        self.inner.disk.status()
+    }
+
+    /// The same member, for the few writes that must go on while disks are low: they may use its reserve of disk space. An alarm
+    /// refuses them like all others.
+    pub fn with_reserve(&self) -> Store {
+        Store {
+            inner: self.inner.clone(),
+            uses_reserve: true,
+        }
+    }
+
+    /// For this long, other programs get a little of the reserve whenever the disk is full: one that frees space may have to
+    /// write first.
+    pub fn share_reserve(&self, duration: Duration) {
+        self.inner.disk.share_reserve(duration);
     }
 
     /// Turns an alarm on; answers with it, also if it was on.
@@ -57,29 +92,28 @@ impl Store {
             self.inner.read_index.wait().await?;
             self.inner.view.load().alarms.check(command)?;
         }
-        let view = self.inner.view.load();
-        let checked = self
-            .inner
-            .space
-            .check(command, || view.snapshot.engine().size().1);
+        let Some(cost) = alarm::cost(command) else {
+            return Ok(());
+        };
+        if self.inner.disk.refuses_writes() && !self.uses_reserve {
+            return Err(Error::NoSpace);
+        }
+        let live_bytes = || self.inner.view.load().snapshot.engine().size().1;
+        if self.inner.quota.admits(cost, live_bytes) {
+            return Ok(());
+        }
         let alarm = Alarm {
             member_id: self.inner.data_dir.identity.member_id,
             kind: AlarmKind::NoSpace,
         };
-        let raised = view.alarms.is_automatic(alarm);
-        drop(view);
-        match checked {
-            Ok(()) => Ok(()),
-            Err(NoRoom::Quota) if raised != Some(false) => {
-                tracing::warn!(
-                    "the quota is used up: writes are refused; compact, raise the quota or delete keys, then disarm the alarm"
-                );
-                // The write is refused all the same.
-                let _ = self.set_alarm(alarm, true).await;
-                Err(Error::NoSpace)
-            }
-            Err(_) => Err(Error::NoSpace),
+        if self.inner.view.load().alarms.is_automatic(alarm) != Some(false) {
+            tracing::warn!(
+                "the quota is used up: writes are refused; compact, raise the quota or delete keys, then disarm the alarm"
+            );
+            // The write is refused all the same.
+            let _ = self.set_alarm(alarm, true).await;
         }
+        Err(Error::NoSpace)
     }
 
     /// Nothing is read from a cluster that is known to be corrupt.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use super::space::Space;
+use super::quota::Quota;
+use crate::disk::{Disk, FOR_STATE, is_disk_full};
 use crate::engine::Snapshot;
 use crate::fatal::end_process;
 use crate::fault;
@@ -20,32 +21,22 @@ pub async fn clean(
     view: Arc<ArcSwap<Applied>>,
     mut floor: watch::Receiver<i64>,
     cleaned: watch::Sender<i64>,
-    space: Arc<Space>,
+    quota: Arc<Quota>,
+    disk: Arc<Disk>,
     metrics: Metrics,
 ) {
     loop {
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);
-        let (view, space) = (view.clone(), space.clone());
+        let (view, quota, own_disk) = (view.clone(), quota.clone(), disk.clone());
         let step = move || {
-            let removed = clean_to(&view, target)?;
-            if removed {
-                // The present view still sees what was removed, and while nobody writes it stays.
-                renew(&view)?;
-            }
-            let engine = view.load().snapshot.engine().clone();
-            // Removed rows take up space until files are merged, which files full of removals cause. All of them are merged
-            // where space is scarce.
-            if removed {
-                engine.flush()?;
-            }
-            if space.is_scarce(engine.size().1) {
-                engine.compact();
-            }
-            Ok::<_, EngineError>(())
+            own_disk.retry_blocking(FOR_STATE, || {
+                clean_and_flush(&view, target, &quota, &own_disk)
+            })
         };
         match crate::threads::spawn_blocking(step).await {
             Ok(Ok(())) => drop(cleaned.send_replace(target)),
+            Ok(Err(error)) if disk.is_closed() && is_disk_full(&error) => return,
             // As for every other write of the state. To go on would leave those waiting who asked for it.
             Ok(Err(error)) => end_process("cleaning up after a compaction", &error),
             Err(error) if error.is_panic() => {
@@ -59,6 +50,33 @@ pub async fn clean(
             return;
         }
     }
+}
+
+fn clean_and_flush(
+    view: &ArcSwap<Applied>,
+    floor: i64,
+    quota: &Quota,
+    disk: &Disk,
+) -> Result<(), EngineError> {
+    let removed = clean_to(view, floor)?;
+    if removed {
+        // The present view still sees what was removed, and while nobody writes it stays.
+        renew(view)?;
+    }
+    // What can wait must not use up the reserve.
+    if !disk.has_room_for(FOR_STATE.bytes) {
+        return Ok(());
+    }
+    let engine = view.load().snapshot.engine().clone();
+    // Removed rows take up space until files are merged, which files full of removals cause. All of them are merged where space
+    // is scarce.
+    if removed {
+        engine.flush()?;
+    }
+    if quota.is_scarce(engine.size().1) {
+        engine.compact();
+    }
+    Ok(())
 }
 
 /// Puts a view of the same state in the place of the present one, if that still is the newest.

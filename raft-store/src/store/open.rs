@@ -14,14 +14,16 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::answers::Answers;
+use super::disk_monitor::DiskMonitor;
 use super::leader_leases::LeaderLeases;
 use super::lessor::Lessor;
 use super::proposals::Proposals;
+use super::quota::Quota;
 use super::read_index::ReadIndex;
-use super::space::{DiskLooks, Space};
 use super::to_leader::ToLeader;
 use super::{Inner, Store, bootstrap, compaction};
 use crate::data_dir::{DataDir, Identity};
+use crate::disk::{Disk, is_disk_full, release_reserve_for_start};
 use crate::engine::{Engine, Snapshot};
 use crate::fatal::end_process;
 use crate::log::LogStorage;
@@ -31,20 +33,38 @@ use crate::mvcc::rows::Rows;
 use crate::peer::{Me, PeerNetwork, Tcp};
 use crate::raft::{Applied, Followed, Node, Outputs, Parts, StateMachine};
 use crate::watch::Hub;
-use crate::{Bootstrap, Config, Leadership, Metrics, OpenError};
+use crate::{Bootstrap, Config, Leadership, Metrics, OpenError, limits};
 
+/// A member with data waits for space instead of failing: a service manager would start it again and again.
 pub async fn open(config: Config) -> Result<Store, OpenError> {
+    let has_data = DataDir::has_identity(&config.data_dir);
+    let mut attempts = 0;
+    loop {
+        release_reserve_for_start(&config.data_dir);
+        match try_open(config.clone()).await {
+            Err(error) if has_data && is_disk_full(&error) => {
+                if attempts % 60 == 0 {
+                    tracing::error!(%error, "the disk is full: waiting for space to start");
+                }
+                attempts += 1;
+            }
+            opened => return opened,
+        }
+        tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
+    }
+}
+
+async fn try_open(config: Config) -> Result<Store, OpenError> {
     let metrics = Metrics::default();
     let network = config
         .peer_network
         .clone()
         .unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
     let data_dir = Arc::new(open_data_dir(&config, &network).await?);
-    let space = Arc::new(Space::open(&config, &data_dir));
     let engine = open_engine(&config, &data_dir).await?;
     let mvcc = Mvcc::load(&*engine).map_err(state)?;
-    let member = data_dir.identity.member_id;
-    let shared = Shared::new(&config, member, &engine, &mvcc, &metrics);
+    let shared = Shared::new(&config, &data_dir, &engine, &mvcc, &metrics);
+    let is_low = shared.disk.measure();
     let (outputs, followed, floor) = shared.outputs(mvcc.horizon.compacted);
     let state_machine =
         StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())
@@ -62,10 +82,11 @@ pub async fn open(config: Config) -> Result<Store, OpenError> {
     let (read_index, leases) = (parts.reads.clone(), parts.leases.clone());
     let (leadership, sole_voter) = (parts.leadership.subscribe(), parts.sole_voter.clone());
     let node = Node::start(parts).await?;
-    let (cleaned, mut background) = shared.start_background(floor, &node, &space, &metrics);
-    let patience = 2 * config.election_timeout;
-    background.push(shared.watch_disk(&space, member, &node, leadership.clone(), patience));
-    if sole_voter.load(Ordering::SeqCst) {
+    let (cleaned, mut background) = shared.start_background(floor, &node, &metrics);
+    let is_alone = sole_voter.load(Ordering::SeqCst);
+    shared.disk.set_blocks_writes(is_low && is_alone);
+    background.push(shared.monitor_disk(&node, leadership.clone(), 2 * config.election_timeout));
+    if is_alone {
         await_lead(leadership.clone()).await?;
     }
     let to_leader = ToLeader {
@@ -88,13 +109,15 @@ pub async fn open(config: Config) -> Result<Store, OpenError> {
         leadership,
         cleaned,
         background: Mutex::new(background),
-        space,
+        quota: shared.quota,
+        disk: shared.disk,
         metrics,
         config,
         data_dir,
     };
     Ok(Store {
         inner: Arc::new(inner),
+        uses_reserve: false,
     })
 }
 
@@ -120,6 +143,7 @@ async fn parts(
     );
     let checkpoint_due = Arc::new(Notify::new());
     let log = open_log(config, data_dir, metrics, &checkpoint_due, &sole_voter).await?;
+    log.wait_for_space_on(shared.disk.clone());
     data_dir.sync().map_err(OpenError::Log)?;
     let (reads, waiters) = ReadIndex::new(sole_voter.clone(), leads.clone());
     Ok(Parts {
@@ -130,6 +154,7 @@ async fn parts(
         },
         network,
         snapshots: data_dir.snapshots(),
+        disk: shared.disk.clone(),
         log_kept: log.purgeable(),
         log,
         state_machine,
@@ -159,12 +184,14 @@ struct Shared {
     hub: Arc<Hub>,
     proposals: Arc<Proposals>,
     lessor: Arc<Lessor>,
+    quota: Arc<Quota>,
+    disk: Arc<Disk>,
 }
 
 impl Shared {
     fn new(
         config: &Config,
-        member: u64,
+        data_dir: &DataDir,
         engine: &Arc<Engine>,
         mvcc: &Mvcc,
         metrics: &Metrics,
@@ -185,12 +212,14 @@ impl Shared {
                 metrics.clone(),
             )),
             proposals: Arc::new(Proposals::new(
-                member,
+                data_dir.identity.member_id,
                 rand::rng().random(),
                 config.request_timeout(),
                 metrics.clone(),
             )),
             lessor: Arc::new(Lessor::new(&mvcc.leases, metrics.clone())),
+            quota: Arc::new(Quota::new(config.quota_backend_bytes)),
+            disk: Arc::new(Disk::new(data_dir, config.disk_reserve_bytes)),
         }
     }
 
@@ -199,7 +228,6 @@ impl Shared {
         &self,
         floor: watch::Receiver<i64>,
         node: &Node,
-        space: &Arc<Space>,
         metrics: &Metrics,
     ) -> (watch::Receiver<i64>, Vec<JoinHandle<()>>) {
         let cleaned = watch::Sender::new(0);
@@ -208,7 +236,8 @@ impl Shared {
             self.view.clone(),
             floor,
             cleaned,
-            space.clone(),
+            self.quota.clone(),
+            self.disk.clone(),
             metrics.clone(),
         ));
         let dispatcher = self.hub.clone();
@@ -223,24 +252,23 @@ impl Shared {
         (receiver, vec![cleaner, dispatcher])
     }
 
-    fn watch_disk(
+    fn monitor_disk(
         &self,
-        space: &Arc<Space>,
-        member: u64,
         node: &Node,
         leadership: watch::Receiver<Leadership>,
-        patience: Duration,
+        transfer_timeout: Duration,
     ) -> JoinHandle<()> {
-        let looks = DiskLooks {
-            space: space.clone(),
-            member,
+        let monitor = DiskMonitor {
+            disk: self.disk.clone(),
             view: self.view.clone(),
             proposals: self.proposals.clone(),
             raft: node.raft.clone(),
+            peers: node.peers.clone(),
             reconfigure: node.reconfigure.clone(),
-            patience,
+            leadership,
+            transfer_timeout,
         };
-        tokio::spawn(looks.run(leadership))
+        tokio::spawn(monitor.run())
     }
 
     /// Where apply tells of what it did, and those who listen: the member, and the cleaner for the floor.
@@ -251,6 +279,7 @@ impl Shared {
             proposals: self.proposals.clone(),
             hub: self.hub.clone(),
             lessor: self.lessor.clone(),
+            disk: self.disk.clone(),
             term: watch::Sender::new(0),
             index: watch::Sender::new(0),
             removed: watch::Sender::new(BTreeSet::new()),

@@ -63,7 +63,7 @@ fn copy(from: &Path, to: &Path) {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy(&entry.path(), &target);
-        } else {
+        } else if entry.file_name() != "ballast" {
             fs::copy(entry.path(), target).expect("a file is copied");
         }
     }

@@ -1,4 +1,4 @@
-//! A whole cluster lost and restored, a survivor that goes on alone, a leader without room: over real connections.
+//! A whole cluster lost and restored, and a survivor that goes on alone: over real connections.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -114,49 +114,5 @@ async fn a_survivor_goes_on_alone_and_the_old_members_do_not_come_back() {
     assert_eq!(get(cluster.member(old), "alone").await, None);
     assert_eq!(cluster.member(2).status().members.len(), 1);
     assert_eq!(cluster.member(old).status().members.len(), 3);
-    cluster.close().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_room_stops_writes_and_hands_over() {
-    let mut cluster = Cluster::found(3).await;
-    let full = cluster.leader(None).await;
-    put(cluster.member(full), "k", "v").await;
-    cluster.shutdown(full).await;
-    let enough = cluster.configs[full].disk_reserve_bytes;
-    cluster.configs[full].disk_reserve_bytes = u64::MAX / 8;
-    cluster.start(full).await;
-    let other = cluster.leader(Some(full)).await;
-    let id = cluster.member(full).status().member_id;
-    let alarms_are = async |cluster: &Cluster, count: usize| {
-        let look = async {
-            while cluster
-                .member(other)
-                .alarms()
-                .await
-                .map(|found| found.alarms.len())
-                != Ok(count)
-            {
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-            }
-        };
-        within(look).await;
-    };
-    alarms_are(&cluster, 1).await;
-    assert_eq!(
-        try_put(cluster.member(other), "k", "w").await,
-        Err(Error::NoSpace)
-    );
-    assert_eq!(get(cluster.member(full), "k").await.unwrap().0, "v");
-    // Whether it takes effect is for the member without room to undo.
-    let _ = cluster.member(other).move_leader(id).await;
-    cluster.leader(Some(full)).await;
-
-    cluster.shutdown(full).await;
-    cluster.configs[full].disk_reserve_bytes = enough;
-    cluster.start(full).await;
-    alarms_are(&cluster, 0).await;
-    put(cluster.member(other), "k", "w").await;
-    cluster.check_equal().await;
     cluster.close().await;
 }

@@ -388,9 +388,9 @@ async fn the_log_is_purged_and_the_state_survives() {
     };
     assert_eq!(store.put(too_large).await, Err(Error::RequestTooLarge));
     let segments = || std::fs::read_dir(dir.path().join("log")).unwrap().count();
-    // 200 MB went through the log in 16 MB segments.
+    // 200 MB went through the log in 16 MB segments. One entry is the reserve of inodes.
     let purged = tokio::time::timeout(Duration::from_secs(30), async {
-        while segments() > 9 {
+        while segments() > 10 {
             put(&store, "tick", "").await;
         }
     });

@@ -1,1 +1,216 @@
-//! Masters whose disks have no bytes or inodes left.
+//! Masters on small ext4 file systems that run out of bytes or inodes.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{
+    Host, Kubectl, Machine, Network, binary, contains, eventually, provide_images, ready_nodes,
+    released, run, token, xebec,
+};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const OUT_OF_SPACE: &str = "the store is out of space";
+
+/// It takes every byte that becomes free, for as long as it runs.
+const HOG: &str = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: hog}
+spec:
+  selector: {matchLabels: {app: hog}}
+  template:
+    metadata: {labels: {app: hog}}
+    spec:
+      terminationGracePeriodSeconds: 3
+      containers:
+      - name: hog
+        image: xebec-example:1
+        command: [sh, -c, 'until [ -e /scratch/go ]; do sleep 0.2; done; while :; do cat /dev/zero >>/scratch/zeros; sleep 0.2; done 2>/dev/null']
+        volumeMounts: [{name: scratch, mountPath: /scratch}]
+      volumes: [{name: scratch, emptyDir: {}}]
+"#;
+
+/// A master whose data directory is a file system of its own.
+struct SmallMaster {
+    machine: Machine,
+    disk: Disk,
+}
+
+struct Disk {
+    path: PathBuf,
+    /// Holds the image, and the master's log.
+    _outside: tempfile::TempDir,
+}
+
+impl SmallMaster {
+    fn start(program: PathBuf, host: Host, name: &str, flags: &[String]) -> Result<Self> {
+        let mut machine = Machine::start_program("true".into(), host, "server", name, flags)?;
+        let (path, outside) = (machine.data_dir().to_owned(), tempfile::tempdir()?);
+        let script = r#"truncate -s 400M "$2/image" && mkfs.ext4 -q -m 0 -N 4000 "$2/image" && rm -r "$1"/* &&
+            mount -o loop "$2/image" "$1" && mkdir "$1/filler" && ln -s "$2/log" "$1/log""#;
+        let mut mount = Command::new("sh");
+        mount
+            .args(["-c", script, "sh"])
+            .arg(&path)
+            .arg(outside.path());
+        run(&mut mount, "")?.ok()?;
+        provide_images(&path)?;
+        let disk = Disk {
+            path,
+            _outside: outside,
+        };
+        machine.program = program;
+        machine.spawn()?;
+        Ok(Self { machine, disk })
+    }
+}
+
+impl Disk {
+    fn fill_bytes(&self) -> Result<()> {
+        let path = self.path.join("filler/bytes");
+        let script =
+            r#"fallocate -l "$(($(df -B1 --output=avail "${1%/*}" | tail -1) - 4000000))" "$1""#;
+        run(Command::new("sh").args(["-c", script, "sh"]).arg(&path), "")?;
+        let mut file = File::options().create(true).append(true).open(path)?;
+        while file.write_all(&[0; 1024]).is_ok() {}
+        Ok(())
+    }
+
+    fn fill_inodes(&self) {
+        let mut names = (0..).map(|number| self.path.join(format!("filler/{number}")));
+        while names.next().is_some_and(|name| File::create(name).is_ok()) {}
+    }
+
+    fn empty(&self) -> Result<()> {
+        fs::remove_dir_all(self.path.join("filler"))?;
+        Ok(fs::create_dir(self.path.join("filler"))?)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.path).status();
+        let _ = fs::remove_dir(&self.path);
+    }
+}
+
+fn writes(kubectl: &Kubectl, name: &str) -> Result<()> {
+    eventually("it takes writes", PATIENCE, || {
+        kubectl.run(&format!("create configmap {name}")).map(drop)
+    })
+}
+
+fn refuses_writes(kubectl: &Kubectl) -> Result<()> {
+    let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c"}}"#;
+    eventually("it refuses writes", PATIENCE, || {
+        contains(&kubectl.fail("create -f -", object)?, OUT_OF_SPACE)
+    })
+}
+
+/// Waits until the check `disk` fails with these words.
+fn reports(kubectl: &Kubectl, words: &str) -> Result<()> {
+    eventually("its health says so", PATIENCE, || {
+        contains(&kubectl.fail("get --raw /readyz", "")?, words)
+    })
+}
+
+#[test]
+fn a_single_master_on_a_full_disk_starts_and_deletes_the_pod_that_filled_it() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = SmallMaster::start(binary()?, network.host(10)?, "master", &[])?;
+    let kubectl = master.machine.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    kubectl.run_with("apply -f -", HOG)?;
+    eventually("the pod begins", PATIENCE, || {
+        kubectl.run("exec deployment/hog -- touch /scratch/go")
+    })?;
+    refuses_writes(&kubectl)?;
+    master.machine.kill()?;
+    master.disk.fill_inodes();
+    master.machine.spawn()?;
+    reports(&kubectl, OUT_OF_SPACE)?;
+    refuses_writes(&kubectl)?;
+    master.disk.empty()?;
+    kubectl.run("scale deployment hog --replicas=0")?;
+    eventually("the pod is gone", PATIENCE, || {
+        let pods = kubectl.run("get pods -o name")?;
+        ensure!(pods.trim().is_empty(), "{pods}");
+        Ok(())
+    })?;
+    writes(&kubectl, "after")
+}
+
+#[test]
+fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> {
+    let network = Network::new()?;
+    let mut flags = vec!["--disable-agent".to_owned()];
+    // The founder leads.
+    let mut full = SmallMaster::start(binary()?, network.host(11)?, "full", &flags)?;
+    let at_full = full.machine.kubectl()?;
+    let secret = token(&full.machine.kubeconfig(), &["create", "--role=server"])?;
+    flags.extend([
+        format!("--join=https://{}:6443", full.machine.host.address),
+        format!("--token={}", secret.trim()),
+    ]);
+    let mut second = Machine::start(network.host(12)?, "server", "second", &flags)?;
+    let kubectl = second.kubectl()?;
+    let _third = Machine::start(network.host(13)?, "server", "third", &flags)?;
+    let endpoints_are = |count: usize| {
+        eventually("the endpoints follow", PATIENCE, || {
+            let listed = kubectl.run("get endpoints kubernetes -o jsonpath={..ip}")?;
+            ensure!(listed.split_whitespace().count() == count, "{listed}");
+            Ok(())
+        })
+    };
+    endpoints_are(3)?;
+
+    full.disk.fill_bytes()?;
+    reports(&at_full, "has stepped back")?;
+    endpoints_are(2)?;
+    kubectl.run("create configmap while-full")?;
+    kubectl.run("get --raw /readyz")?;
+    full.machine.kill()?;
+    full.disk.fill_bytes()?;
+    full.machine.spawn()?;
+    reports(&at_full, "has stepped back")?;
+    kubectl.run("create configmap after-its-restart")?;
+
+    full.disk.empty()?;
+    endpoints_are(3)?;
+    at_full.run("get configmap while-full after-its-restart")?;
+    eventually("it is healthy", PATIENCE, || {
+        xebec(&full.machine.kubeconfig(), &["status", "--check=api"]).map(drop)
+    })
+}
+
+#[test]
+fn the_alarm_that_the_last_release_left_on_a_full_disk_goes() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(old) = released(&directory)? else {
+        eprintln!("skipped: no released binary lies beside the project");
+        return Ok(());
+    };
+    let network = Network::new()?;
+    let flags = ["--disable-agent".to_owned()];
+    let mut master = SmallMaster::start(old.clone(), network.host(10)?, "master", &flags)?;
+    let kubectl = master.machine.kubectl()?;
+    writes(&kubectl, "before")?;
+    kubectl.run("create deployment web --image=xebec-example:1")?;
+    master.disk.fill_bytes()?;
+    refuses_writes(&kubectl)?;
+    master.machine.kill()?;
+    master.machine.program = binary()?;
+    master.machine.spawn()?;
+    eventually("a Deployment is scaled down", PATIENCE, || {
+        kubectl.run("scale deployment web --replicas=0")
+    })?;
+    master.disk.empty()?;
+    writes(&kubectl, "after")?;
+    // With the reserve as this version keeps it.
+    master.machine.upgrade(old)?;
+    writes(&kubectl, "back").context("on the way back")
+}

@@ -1,0 +1,308 @@
+//! The disk under a member: whether it is low on bytes or inodes, which other members' disks are, and what a write does that
+//! finds it full (docs/adr/0062).
+//!
+//! None of this is replicated: apply must not know it. Must not know Raft.
+
+mod reserve;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::data_dir::DataDir;
+use crate::limits;
+pub use reserve::Amount;
+use reserve::Reserve;
+
+/// What a start needs: the files that the state's database writes when it opens, and those of the program around the store.
+const FOR_START: Amount = Amount::new(4 << 20, 32);
+/// What a short segment of the log needs.
+pub const FOR_LOG: Amount = Amount::new(2 << 20, 4);
+/// What a flush of the state needs.
+pub const FOR_STATE: Amount = Amount::new(16 << 20, 16);
+/// What other programs get at a time: little, since whatever fills the disk may take it.
+const FOR_OTHERS: Amount = Amount::new(128 << 10, 4);
+/// What a running member leaves of the reserve for the next starts.
+const KEPT_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
+/// What other programs leave of it.
+const KEPT_FOR_STORE: Amount = Amount::new(24 << 20, 128);
+/// The wait before a write that found the disk full is tried again.
+const RETRY: Duration = Duration::from_millis(200);
+/// RocksDB looks for space every 5 s: only then is it known whether what was released is enough.
+const RELEASE_EVERY: Duration = Duration::from_secs(6);
+
+/// The disk of one member, as it was last measured.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskStatus {
+    pub free_bytes: u64,
+    /// `u64::MAX` on a file system without a limit.
+    pub free_inodes: u64,
+    /// It has too few of either, or a write waits for space.
+    pub is_low: bool,
+    /// It is low, and the other voters have no majority with space: writes that need space are refused.
+    pub blocks_writes: bool,
+    /// A write found the disk full and waits: the member applies nothing meanwhile.
+    pub is_waiting: bool,
+    /// Time since it was measured.
+    pub age: Duration,
+}
+
+/// What a member with a low disk tells the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskNotice {
+    pub is_low: bool,
+    pub blocks_writes: bool,
+}
+
+pub struct Disk {
+    path: PathBuf,
+    member: u64,
+    /// It is low below this; no bytes: it is not measured.
+    threshold: Amount,
+    reserve: Reserve,
+    known: Mutex<Known>,
+    /// Whether any notice in `known` blocks writes: every write asks.
+    refuses_writes: AtomicBool,
+    /// Writes that wait for space.
+    waiting: AtomicUsize,
+    closed: AtomicBool,
+}
+
+struct Known {
+    free: Amount,
+    measured: Instant,
+    own: DiskNotice,
+    /// Of other members, with the time when it came.
+    notices: BTreeMap<u64, (DiskNotice, Instant)>,
+    shared_until: Instant,
+}
+
+impl Known {
+    fn members(&self, own: u64, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
+        let others = self.notices.iter().map(|(id, (notice, _))| (*id, notice));
+        let all = others.chain([(own, &self.own)]);
+        all.filter(|(_, notice)| such(notice))
+            .map(|(id, _)| id)
+            .collect()
+    }
+}
+
+/// On a full disk, releases enough of the reserve of the store in `data_dir` for a start. [`crate::Store::open`] does so
+/// itself; this is for a program that writes files of its own before.
+pub fn release_reserve_for_start(data_dir: &Path) {
+    if let Some(reserve) = Reserve::find(data_dir) {
+        reserve.release_if_needed(FOR_START, Amount::NONE);
+    }
+}
+
+/// Whether an error says that the disk is full. By its text: RocksDB's errors have nothing else.
+pub fn is_disk_full(error: &dyn Display) -> bool {
+    error.to_string().contains("No space left")
+}
+
+impl Disk {
+    pub fn new(data_dir: &DataDir, low_below_bytes: u64) -> Self {
+        let now = Instant::now();
+        Self {
+            path: data_dir.path().to_owned(),
+            member: data_dir.identity.member_id,
+            threshold: Amount::new(low_below_bytes, limits::DISK_RESERVE_INODES),
+            reserve: Reserve::new(data_dir.path(), &data_dir.log()),
+            known: Mutex::new(Known {
+                free: Amount::new(u64::MAX, u64::MAX),
+                measured: now,
+                own: DiskNotice::default(),
+                notices: BTreeMap::new(),
+                shared_until: now,
+            }),
+            refuses_writes: AtomicBool::new(false),
+            waiting: AtomicUsize::new(0),
+            closed: AtomicBool::new(false),
+        }
+    }
+
+    /// Measures the free space, and fills or shares the reserve; whether the disk is low.
+    pub fn measure(&self) -> bool {
+        let (was_low, shared_until) = {
+            let known = self.known.lock();
+            (known.own.is_low, known.shared_until)
+        };
+        if self.threshold.bytes == 0 {
+            self.known.lock().measured = Instant::now();
+            return false;
+        }
+        let free = match Amount::free(&self.path) {
+            Ok(free) => free,
+            Err(error) => {
+                tracing::warn!(%error, "cannot measure the free space of the disk");
+                return was_low;
+            }
+        };
+        // With some distance between the bounds, so that it does not go back and forth.
+        let enough = Amount::new(self.threshold.bytes / 4 * 5, self.threshold.inodes / 4 * 5);
+        let is_low =
+            self.is_waiting() || !free.covers(if was_low { enough } else { self.threshold });
+        if !is_low {
+            self.reserve.fill(free.minus(enough));
+        } else if Instant::now() < shared_until {
+            self.reserve.release_if_needed(FOR_OTHERS, KEPT_FOR_STORE);
+        }
+        match (was_low, is_low) {
+            (false, true) => tracing::error!(free.bytes, free.inodes, "the disk is nearly full"),
+            (true, false) => tracing::info!(free.bytes, free.inodes, "the disk has space again"),
+            _ => {}
+        }
+        let mut known = self.known.lock();
+        (known.free, known.measured, known.own.is_low) = (free, Instant::now(), is_low);
+        is_low
+    }
+
+    /// Says whether this member's disk blocks writes, and forgets old notices of others; answers what to tell them.
+    pub fn set_blocks_writes(&self, blocks_writes: bool) -> DiskNotice {
+        let mut known = self.known.lock();
+        known.own.blocks_writes = blocks_writes;
+        self.review(&mut known);
+        known.own
+    }
+
+    /// Takes in what another member says of its disk.
+    pub fn note(&self, member: u64, notice: DiskNotice) {
+        let mut known = self.known.lock();
+        known.notices.insert(member, (notice, Instant::now()));
+        self.review(&mut known);
+    }
+
+    fn review(&self, known: &mut Known) {
+        let holds = |came: &Instant| came.elapsed() < limits::DISK_NOTICE_HOLDS;
+        known.notices.retain(|_, (_, came)| holds(came));
+        let blocking = known.members(self.member, |notice| notice.blocks_writes);
+        self.refuses_writes
+            .store(!blocking.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Whether writes that need space are refused, unless they may use the reserve.
+    pub fn refuses_writes(&self) -> bool {
+        self.refuses_writes.load(Ordering::Relaxed)
+    }
+
+    /// The members, this one included, of whose disk that is said.
+    pub fn members(&self, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
+        self.known.lock().members(self.member, such)
+    }
+
+    pub fn status(&self) -> DiskStatus {
+        let known = self.known.lock();
+        DiskStatus {
+            free_bytes: known.free.bytes,
+            free_inodes: known.free.inodes,
+            is_low: known.own.is_low,
+            blocks_writes: known.own.blocks_writes,
+            is_waiting: self.is_waiting(),
+            age: known.measured.elapsed(),
+        }
+    }
+
+    /// Whether so many bytes, and the files of a flush, can be written without the reserve.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        let needed = Amount::new(bytes, FOR_STATE.inodes);
+        self.threshold.bytes == 0
+            || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
+    }
+
+    /// For this long, other programs get a little of the reserve whenever the disk is full.
+    pub fn share_reserve(&self, duration: Duration) {
+        self.known.lock().shared_until = Instant::now() + duration;
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// From now on no write waits for space: the member stops.
+    pub fn close(&self) {
+        self.closed.store(true, Ordering::SeqCst);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Repeats a write for as long as it finds the disk full, and releases `needed` of the reserve for it.
+    pub async fn retry<T, E: Display, F: Future<Output = Result<T, E>>>(
+        &self,
+        needed: Amount,
+        mut write: impl FnMut() -> F,
+    ) -> Result<T, E> {
+        let mut wait = Wait::new(self, needed);
+        loop {
+            match write().await {
+                Err(error) if wait.goes_on_after(&error) => {}
+                outcome => return outcome,
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// [`Self::retry`] for a thread that may block.
+    pub fn retry_blocking<T, E: Display>(
+        &self,
+        needed: Amount,
+        mut write: impl FnMut() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut wait = Wait::new(self, needed);
+        loop {
+            match write() {
+                Err(error) if wait.goes_on_after(&error) => std::thread::park_timeout(RETRY),
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// One write's wait for space.
+struct Wait<'a> {
+    disk: &'a Disk,
+    needed: Amount,
+    /// None until the write has failed.
+    released: Option<std::time::Instant>,
+}
+
+impl<'a> Wait<'a> {
+    fn new(disk: &'a Disk, needed: Amount) -> Self {
+        Self {
+            disk,
+            needed,
+            released: None,
+        }
+    }
+
+    fn goes_on_after(&mut self, error: &dyn Display) -> bool {
+        if !is_disk_full(error) || self.disk.is_closed() {
+            return false;
+        }
+        if self.released.is_none() {
+            tracing::warn!(%error, "the disk is full: waiting for space");
+            self.disk.waiting.fetch_add(1, Ordering::Relaxed);
+        }
+        if self.released.is_none_or(|at| at.elapsed() >= RELEASE_EVERY) {
+            self.disk.reserve.release(self.needed, KEPT_FOR_STARTS);
+            self.released = Some(std::time::Instant::now());
+        }
+        true
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        if self.released.is_some() {
+            self.disk.waiting.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}

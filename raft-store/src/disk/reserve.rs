@@ -1,0 +1,177 @@
+//! Bytes and inodes that the store holds while the disk has them, and releases when it is full: a ballast file, and a directory
+//! of empty files. That lies in the log's directory, because version 0.2 refuses unknown names beside it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::data_dir::{BALLAST, DataDir};
+use crate::limits;
+use crate::log::preallocate;
+
+const INODES: &str = "reserved-inodes";
+
+/// So much of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Amount {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+impl Amount {
+    pub const NONE: Self = Self::new(0, 0);
+
+    pub const fn new(bytes: u64, inodes: u64) -> Self {
+        Self { bytes, inodes }
+    }
+
+    /// What is free on the file system of `path`, without what it keeps for root.
+    pub fn free(path: &Path) -> io::Result<Self> {
+        let found = nix::sys::statvfs::statvfs(path)?;
+        Ok(Self {
+            bytes: found.blocks_available() as u64 * found.fragment_size() as u64,
+            // btrfs has no limit, and reports none of none.
+            inodes: match found.files() {
+                0 => u64::MAX,
+                _ => found.files_available() as u64,
+            },
+        })
+    }
+
+    pub fn covers(self, other: Self) -> bool {
+        self.bytes >= other.bytes && self.inodes >= other.inodes
+    }
+
+    pub fn minus(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_sub(other.bytes),
+            inodes: self.inodes.saturating_sub(other.inodes),
+        }
+    }
+}
+
+pub struct Reserve {
+    data_dir: PathBuf,
+    ballast: PathBuf,
+    /// Its files are named by number, from 1 on and without a gap.
+    inodes: PathBuf,
+}
+
+impl Reserve {
+    pub fn new(data_dir: &Path, log: &Path) -> Self {
+        Self {
+            data_dir: data_dir.to_owned(),
+            ballast: data_dir.join(BALLAST),
+            inodes: log.join(INODES),
+        }
+    }
+
+    /// That of the member in `data_dir`, if there is one.
+    pub fn find(data_dir: &Path) -> Option<Self> {
+        Some(Self::new(data_dir, &DataDir::log_in(data_dir)?))
+    }
+
+    /// Takes what it lacks, but no more than `spare`.
+    pub fn fill(&self, spare: Amount) {
+        let filled = self.add_bytes(spare.bytes);
+        if let Err(error) = filled.and_then(|()| self.add_inodes(spare.inodes)) {
+            tracing::warn!(%error, "cannot fill the reserve of disk space");
+        }
+    }
+
+    /// For a write that found the disk full. If `needed` seems to be free, the write is larger than that.
+    pub fn release(&self, needed: Amount, kept: Amount) {
+        let free = Amount::free(&self.data_dir).unwrap_or(Amount::NONE);
+        match needed.minus(free) {
+            Amount::NONE => self.shrink(Amount::new(needed.bytes, 0), kept),
+            lacking => self.shrink(lacking, kept),
+        }
+    }
+
+    /// Releases what the disk lacks of `needed`, but for `kept`.
+    pub fn release_if_needed(&self, needed: Amount, kept: Amount) {
+        if let Ok(free) = Amount::free(&self.data_dir) {
+            self.shrink(needed.minus(free), kept);
+        }
+    }
+
+    fn shrink(&self, by: Amount, kept: Amount) {
+        let held = Amount::new(self.bytes(), self.inodes());
+        let spare = held.minus(kept);
+        let by = Amount::new(by.bytes.min(spare.bytes), by.inodes.min(spare.inodes));
+        let left = held.minus(by);
+        let shrink = || {
+            if by.bytes > 0 {
+                let ballast = File::options().write(true).open(&self.ballast)?;
+                ballast.set_len(left.bytes)?;
+                // ext4 hands out freed blocks only once its journal has them.
+                ballast.sync_all()?;
+            }
+            let mut numbers = (left.inodes + 1..=held.inodes).rev();
+            numbers.try_for_each(|number| fs::remove_file(self.inode(number)))
+        };
+        match shrink() {
+            Ok(()) if by == Amount::NONE => {}
+            Ok(()) => tracing::info!(?by, ?left, "released reserved disk space"),
+            Err(error) => tracing::warn!(%error, "cannot release reserved disk space"),
+        }
+    }
+
+    fn add_bytes(&self, spare: u64) -> io::Result<()> {
+        let held = self.bytes();
+        let wanted = held.saturating_add(spare).min(limits::BALLAST_BYTES);
+        if wanted <= held {
+            return Ok(());
+        }
+        let mut options = File::options();
+        let options = options.create(true).truncate(false).write(true);
+        preallocate(&options.open(&self.ballast)?, wanted)
+    }
+
+    fn add_inodes(&self, spare: u64) -> io::Result<()> {
+        if spare == 0 || self.inode(limits::BALLAST_INODES).exists() {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.inodes)?;
+        let held = self.inodes();
+        let wanted = held.saturating_add(spare).min(limits::BALLAST_INODES);
+        (held + 1..=wanted).try_for_each(|number| File::create(self.inode(number)).map(drop))
+    }
+
+    fn bytes(&self) -> u64 {
+        fs::metadata(&self.ballast).map_or(0, |ballast| ballast.len())
+    }
+
+    fn inodes(&self) -> u64 {
+        let numbers = 1..=limits::BALLAST_INODES;
+        numbers
+            .take_while(|number| self.inode(*number).exists())
+            .count() as u64
+    }
+
+    fn inode(&self, number: u64) -> PathBuf {
+        self.inodes.join(number.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_takes_what_is_spare_and_releases_all_but_what_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path(), &dir.path().join("log"));
+        let held = || Amount::new(reserve.bytes(), reserve.inodes());
+        let all = Amount::new(u64::MAX, u64::MAX);
+        reserve.fill(Amount::new(4096, 3));
+        assert_eq!(held(), Amount::new(4096, 3));
+        reserve.fill(all);
+        let whole = Amount::new(limits::BALLAST_BYTES, limits::BALLAST_INODES);
+        assert_eq!(held(), whole);
+        reserve.release_if_needed(Amount::new(1, 1), Amount::NONE);
+        assert_eq!(held(), whole, "the disk has that much");
+        reserve.shrink(all, Amount::new(8192, 2));
+        assert_eq!(held(), Amount::new(8192, 2));
+    }
+}

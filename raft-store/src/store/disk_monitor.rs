@@ -1,0 +1,248 @@
+//! Measures the disk every second, since the kernel tells nobody that it fills up. A member with a low disk tells the others,
+//! and gives leadership away; it blocks writes only if the others have no majority without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use super::proposals::Proposals;
+use crate::command::Command;
+use crate::disk::{Disk, DiskNotice};
+use crate::peer::{Kind, Peers};
+use crate::raft::{
+    Applied, Facts, Membership, Reconfigure, StateMachine, TypeConfig, best_successor,
+};
+use crate::{Alarm, AlarmKind, Leadership, limits};
+
+type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+pub struct DiskMonitor {
+    pub disk: Arc<Disk>,
+    pub view: Arc<ArcSwap<Applied>>,
+    pub proposals: Arc<Proposals>,
+    pub raft: Raft,
+    pub peers: Arc<Peers>,
+    pub reconfigure: Arc<Reconfigure>,
+    pub leadership: watch::Receiver<Leadership>,
+    /// How long another member may take to lead.
+    pub transfer_timeout: Duration,
+}
+
+/// What is remembered while the disk is low.
+#[derive(Default)]
+struct Shortage {
+    /// When each other voter last responded; until it has, when it was first asked.
+    responded: BTreeMap<u64, Instant>,
+    /// Those that did not take leadership.
+    tried: BTreeSet<u64>,
+}
+
+impl DiskMonitor {
+    /// Runs until the store stops.
+    pub async fn run(self) {
+        let mut leadership = self.leadership.clone();
+        let stopped = async { while leadership.changed().await.is_ok() {} };
+        tokio::select! {
+            biased;
+            () = stopped => {}
+            () = self.monitor() => {}
+        }
+    }
+
+    async fn monitor(&self) {
+        let mut ticks = interval(limits::DISK_LOOK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut shortage = None;
+        loop {
+            ticks.tick().await;
+            if self.disk.measure() {
+                self.step_back(shortage.get_or_insert_default()).await;
+            } else {
+                let notice = self.disk.set_blocks_writes(false);
+                if let Some(ended) = &mut shortage.take() {
+                    self.tell(notice, ended).await;
+                }
+            }
+            self.clear_old_alarms().await;
+        }
+    }
+
+    async fn step_back(&self, shortage: &mut Shortage) {
+        let own = self.peers.me.member;
+        let voters: BTreeSet<u64> = self.raft.voter_ids().collect();
+        // Raft has only just started.
+        if voters.is_empty() {
+            return;
+        }
+        shortage.responded.retain(|id, _| voters.contains(id));
+        for id in voters.iter().filter(|id| **id != own) {
+            shortage.responded.entry(*id).or_insert_with(Instant::now);
+        }
+        let low = self.disk.members(|notice| notice.is_low);
+        let has_space = |id: u64| {
+            let responded = shortage.responded.get(&id);
+            responded.is_some_and(|at| at.elapsed() < limits::DISK_NOTICE_HOLDS)
+                && !low.contains(&id)
+        };
+        let notice = self
+            .disk
+            .set_blocks_writes(is_needed(own, &voters, has_space));
+        self.tell(notice, shortage).await;
+        self.hand_over(low, &mut shortage.tried).await;
+    }
+
+    /// The notice travels with a call that version 0.2 answers without reading it: an unknown call would end the connection.
+    async fn tell(&self, notice: DiskNotice, shortage: &mut Shortage) {
+        let body = Bytes::from(serde_json::to_vec(&notice).expect("it is JSON"));
+        let calls = shortage.responded.iter_mut().map(|(id, responded)| {
+            let (link, body) = (self.peers.link(*id), body.clone());
+            async move {
+                let call = link.call(Kind::Members, body, limits::DISK_LOOK_INTERVAL);
+                if call.await.is_ok() {
+                    *responded = Instant::now();
+                }
+            }
+        });
+        join_all(calls).await;
+    }
+
+    /// Versions before 0.3 raise an alarm for a low disk, which only its owner takes back. It goes once that member is upgraded,
+    /// removed or down; if the member comes back as it was, it raises it again.
+    async fn clear_old_alarms(&self) {
+        let alarms = self.view.load().alarms.clone();
+        let for_disk = |alarm: &Alarm| {
+            alarm.kind == AlarmKind::NoSpace && alarms.is_automatic(*alarm) == Some(true)
+        };
+        for alarm in alarms.list().into_iter().filter(for_disk) {
+            let facts = self.reconfigure.look(&self.raft).map(|(_, facts)| facts);
+            let is_gone = facts.is_ok_and(|facts| !facts.active.contains(&alarm.member_id));
+            if alarm.member_id == self.peers.me.member || is_gone {
+                let command = Command::Alarm {
+                    alarm,
+                    on: false,
+                    automatic: true,
+                };
+                // If it is still there in the next round, it is proposed again.
+                let _ = timeout(limits::DISK_LOOK_INTERVAL, self.proposals.propose(command)).await;
+            }
+        }
+    }
+
+    /// As leader: lets the best of the others lead that have space, and were not tried in vain.
+    async fn hand_over(&self, mut unfit: BTreeSet<u64>, tried: &mut BTreeSet<u64>) {
+        let Ok((membership, facts)) = self.reconfigure.look(&self.raft) else {
+            return tried.clear();
+        };
+        let alarms = self.view.load().alarms.list();
+        unfit.extend(alarms.iter().map(|alarm| alarm.member_id));
+        unfit.extend(tried.iter());
+        let Some(other) = successor(&membership, facts, &unfit) else {
+            // Whoever did not take it may do so later.
+            return tried.clear();
+        };
+        let to = format!("{other:x}");
+        tracing::warn!(to, "the disk is nearly full: transferring leadership");
+        if self.raft.trigger().transfer_leader(other).await.is_err() {
+            return;
+        }
+        let mut leadership = self.leadership.clone();
+        let moved = leadership.wait_for(|now| now.leader.is_some() && !now.is_leader);
+        if timeout(self.transfer_timeout, moved).await.is_err() {
+            tracing::warn!(to, "leadership was not taken over in time");
+            tried.insert(other);
+        }
+    }
+}
+
+/// Whether writes need this member's disk, because the other voters with space are no majority.
+fn is_needed(own: u64, voters: &BTreeSet<u64>, has_space: impl Fn(u64) -> bool) -> bool {
+    let others = voters.iter().filter(|id| **id != own && has_space(**id));
+    voters.contains(&own) && 2 * others.count() <= voters.len()
+}
+
+/// Who is to lead: the voter that lacks least, of those heard of lately and not known as unfit.
+fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -> Option<u64> {
+    facts.active.retain(|id| !unfit.contains(id));
+    best_successor(membership, &facts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_low_disk_blocks_writes_only_where_the_others_have_no_majority() {
+        for (voters, with_space, needed) in [
+            (&[1][..], &[][..], true),
+            (&[1, 2], &[2], true),
+            (&[1, 2, 3], &[2, 3], false),
+            (&[1, 2, 3], &[3], true),
+            (&[1, 2, 3, 4, 5], &[2, 3, 4], false),
+            (&[1, 2, 3, 4, 5], &[2, 3], true),
+            // A learner.
+            (&[2], &[], false),
+        ] {
+            let set = voters.iter().copied().collect();
+            let found = is_needed(1, &set, |id| with_space.contains(&id));
+            assert_eq!(found, needed, "{with_space:?} of {voters:?}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn alarms_that_older_versions_raised_for_a_disk_go_and_others_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = crate::Store::open(crate::Config::new(dir.path()))
+            .await
+            .unwrap();
+        let (own, removed, over_quota) = (store.status().member_id, 7, 8);
+        let kind = AlarmKind::NoSpace;
+        for (member_id, automatic) in [(over_quota, false), (own, true), (removed, true)] {
+            let (alarm, on) = (Alarm { member_id, kind }, true);
+            let raise = Command::Alarm {
+                alarm,
+                on,
+                automatic,
+            };
+            store.inner.proposals.propose(raise).await.unwrap();
+        }
+        let cleared = async {
+            while store.known_alarms().len() > 1 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), cleared).await.unwrap();
+        assert_eq!(store.known_alarms()[0].member_id, over_quota);
+        store.shutdown().await;
+    }
+
+    #[test]
+    fn leadership_goes_to_whom_it_is_of_use() {
+        let voters = [BTreeSet::from([1, 2, 3, 4])];
+        let nodes =
+            std::collections::BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));
+        let membership = Membership::new(voters.to_vec(), nodes).unwrap();
+        let check = |active: &[u64], unfit: &[u64], expect| {
+            let facts = Facts {
+                leader: 1,
+                last_index: 90,
+                matched: [(2, 90), (3, 80), (4, 70)].into(),
+                active: active.iter().copied().collect(),
+            };
+            let unfit = unfit.iter().copied().collect();
+            assert_eq!(successor(&membership, facts, &unfit), expect);
+        };
+        check(&[2, 3, 4, 5], &[], Some(2));
+        // The first is down, the second has no room either, the third was tried.
+        check(&[3, 4], &[], Some(3));
+        check(&[3, 4], &[3], Some(4));
+        check(&[3, 4], &[3, 4], None);
+        check(&[], &[], None);
+        check(&[5], &[], None);
+    }
+}

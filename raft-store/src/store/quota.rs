@@ -1,0 +1,46 @@
+//! The quota of the state. As in etcd, a write beyond it is refused and raises the NOSPACE alarm; reads go on.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::limits;
+
+pub struct Quota {
+    /// 0 for none.
+    quota_bytes: u64,
+    /// Size of the state when it was last measured, and what may have been added since.
+    measured: AtomicU64,
+    added: AtomicU64,
+}
+
+impl Quota {
+    pub fn new(quota_bytes: u64) -> Self {
+        Self {
+            quota_bytes,
+            measured: AtomicU64::new(u64::MAX),
+            added: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether a write of `cost` bytes fits; `live_bytes` measures the state.
+    pub fn admits(&self, cost: u64, live_bytes: impl FnOnce() -> u64) -> bool {
+        if self.quota_bytes == 0 {
+            return true;
+        }
+        let added = self.added.fetch_add(cost, Ordering::Relaxed) + cost;
+        let measured = self.measured.load(Ordering::Relaxed);
+        let step = (self.quota_bytes / 16).min(limits::QUOTA_MEASURE_BYTES);
+        if added < step && measured.saturating_add(added) < self.quota_bytes {
+            return true;
+        }
+        // Measuring takes longer than a put: once per step, and always near the quota.
+        let measured = live_bytes();
+        self.measured.store(measured, Ordering::Relaxed);
+        self.added.store(cost, Ordering::Relaxed);
+        measured + cost < self.quota_bytes
+    }
+
+    /// Whether more than four fifths of the quota are used.
+    pub fn is_scarce(&self, live_bytes: u64) -> bool {
+        self.quota_bytes > 0 && live_bytes > self.quota_bytes / 5 * 4
+    }
+}

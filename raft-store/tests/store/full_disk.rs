@@ -1,0 +1,203 @@
+//! Disks without bytes or inodes: small file systems in memory. Needs root.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use nix::fcntl::{FallocateFlags, fallocate};
+use raft_store::*;
+
+use crate::harness::*;
+
+/// More than any disk has.
+const NEVER_ENOUGH_BYTES: u64 = u64::MAX / 8;
+
+struct SmallDisk(tempfile::TempDir);
+
+impl SmallDisk {
+    fn mount() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", "size=400m,nr_inodes=1000", "tmpfs"]);
+        let mounted = mount.arg(dir.path()).status().unwrap();
+        assert!(mounted.success(), "this test mounts, and needs root");
+        fs::create_dir(dir.path().join("filler")).unwrap();
+        Self(dir)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn fill_bytes(&self) {
+        let mut options = File::options();
+        let file = options.create(true).append(true);
+        let file = file.open(self.path("filler/bytes")).unwrap();
+        for step in [16 << 20, 1 << 20, 4096] {
+            let end = || file.metadata().unwrap().len() as i64;
+            while fallocate(&file, FallocateFlags::empty(), end(), step).is_ok() {}
+        }
+    }
+
+    fn fill_inodes(&self) {
+        let name = || self.path(&format!("filler/{}", rand::random::<u64>()));
+        while File::create(name()).is_ok() {}
+    }
+
+    fn empty(&self) {
+        fs::remove_dir_all(self.path("filler")).unwrap();
+        fs::create_dir(self.path("filler")).unwrap();
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
+    }
+}
+
+async fn until(mut holds: impl FnMut() -> bool) {
+    within(async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
+/// 256 KiB that do not compress.
+async fn put_large(store: &Store, number: usize) -> Result<(), Error> {
+    let mut value = vec![0; 256 << 10];
+    rand::fill(&mut value[..]);
+    let request = PutRequest {
+        key: format!("large/{number}").into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    store.put(request).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_member_starts_on_a_full_disk_and_takes_what_may_use_its_reserve() {
+    for fill in [SmallDisk::fill_bytes, SmallDisk::fill_inodes] {
+        let disk = SmallDisk::mount();
+        let config = Config::new(disk.path("data"));
+        let mut store = open(&config).await;
+        put(&store, "k", "0").await;
+        fill(&disk);
+        until(|| store.is_out_of_space()).await;
+        for start in 1..=3 {
+            assert_eq!(try_put(&store, "k", "no").await, Err(Error::NoSpace));
+            assert_eq!(store.alarms().await.unwrap().alarms.len(), 1);
+            let revision = put(&store.with_reserve(), "k", &start.to_string()).await;
+            store.compact(revision, true).await.unwrap();
+            store.shutdown().await;
+            drop(store);
+            fill(&disk);
+            store = open(&config).await;
+            assert_eq!(get(&store, "k").await.unwrap().0, start.to_string());
+        }
+        disk.empty();
+        until(|| !store.is_out_of_space()).await;
+        put(&store, "k", "again").await;
+        assert_eq!(store.alarms().await.unwrap().alarms, []);
+        let ballast = fs::metadata(disk.path("data/ballast")).unwrap();
+        assert_eq!(ballast.len(), limits::BALLAST_BYTES, "for the next time");
+        store.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_reserve_is_used_up_waits_and_loses_nothing() {
+    let disk = SmallDisk::mount();
+    let config = Config::new(disk.path("data"));
+    let store = open(&config).await.with_reserve();
+    disk.fill_bytes();
+    let mut written = 0;
+    while put_large(&store, written).await.is_ok() {
+        written += 1;
+    }
+    assert!(written > 20, "the reserve held {written} writes");
+    assert!(store.disk_status().is_waiting);
+    assert!(get(&store, "nothing").await.is_none(), "reads go on");
+    disk.empty();
+    until(|| !store.is_out_of_space()).await;
+    put(&store, "k", "again").await;
+    store.shutdown().await;
+    drop(store);
+    let store = open(&config).await;
+    let request = RangeRequest {
+        range: KeyRange::prefix("large/"),
+        count_only: true,
+        ..Default::default()
+    };
+    assert!(store.range(request).await.unwrap().count >= written as i64);
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_full_member_of_three_steps_back_and_catches_up() {
+    let disk = SmallDisk::mount();
+    let (full, other) = (0, 1);
+    let mut cluster = Cluster::found_with(3, |config| {
+        config.log_segment_bytes = 1 << 20;
+        if config.name == "m0" {
+            config.data_dir = disk.path("data");
+        }
+    })
+    .await;
+    let id = cluster.member(full).status().member_id;
+    let leader = cluster.leader(None).await;
+    // It need not succeed: then another leads already.
+    let _ = cluster.member(leader).move_leader(id).await;
+    disk.fill_bytes();
+    until(|| cluster.member(full).disk_status().is_low).await;
+    cluster.leader(Some(full)).await;
+    put(cluster.member(full), "k", "through the full one").await;
+    // More than the log keeps, while something takes all that the member releases.
+    for number in 0..120 {
+        disk.fill_bytes();
+        put_large(cluster.member(other), number).await.unwrap();
+    }
+    assert!(cluster.member(full).revision() < cluster.member(other).revision());
+    assert_eq!(cluster.member(other).alarms().await.unwrap().alarms, []);
+    disk.empty();
+    cluster.check_equal().await;
+    cluster.shutdown(full).await;
+    cluster.start(full).await;
+    cluster.check_equal().await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_are_refused_everywhere_while_a_majority_needs_a_low_disk() {
+    let (low, healthy, third) = (0, 1, 2);
+    let mut cluster = Cluster::found_with(3, |config| {
+        if config.name == "m0" {
+            config.disk_reserve_bytes = NEVER_ENOUGH_BYTES;
+        }
+    })
+    .await;
+    cluster.leader(Some(low)).await;
+    put(cluster.member(healthy), "k", "v").await;
+    let enough = cluster.configs[third].disk_reserve_bytes;
+    // The third is down, then low too.
+    cluster.shutdown(third).await;
+    cluster.configs[third].disk_reserve_bytes = NEVER_ENOUGH_BYTES;
+    for blocking in [1, 2] {
+        let store = cluster.member(healthy);
+        until(|| store.known_alarms().len() == blocking).await;
+        assert_eq!(try_put(store, "k", "no").await, Err(Error::NoSpace));
+        put(&store.with_reserve(), "k", "w").await;
+        if blocking == 1 {
+            cluster.start(third).await;
+        }
+    }
+    cluster.shutdown(third).await;
+    cluster.configs[third].disk_reserve_bytes = enough;
+    cluster.start(third).await;
+    until(|| !cluster.member(healthy).is_out_of_space()).await;
+    put(cluster.member(healthy), "k", "x").await;
+    cluster.close().await;
+}

@@ -1,0 +1,215 @@
+//! A master's health check `disk`: its own disk, and whatever else makes the store refuse writes. While the disk is low, the node
+//! on this machine gets a share of the store's reserve to end pods with.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use health::{Check, Health};
+use raft_store::{Alarm, AlarmKind, DiskStatus, EventKind, KeyRange, Member, Store, WatchRequest};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::embedded_store::is_terminating;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// A disk that was not measured for this long does not respond.
+const STALE_AFTER: Duration = Duration::from_secs(8);
+/// The container runtime writes a container's exit status before its pod can be removed. This covers a usual grace period.
+const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
+
+const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, wait 10 minutes for their \
+    history to be compacted, and run `etcdctl alarm disarm` (docs/troubleshooting.md)";
+const FIX_CORRUPT: &str = "replace that master, and run `etcdctl alarm disarm` (docs/store.md)";
+
+/// Reports until `stop`.
+pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: CancellationToken) {
+    let check = health.check("disk", "look at the disk of the data directory");
+    let work = || async {
+        tokio::join!(
+            report(&store, &server, &check),
+            clear_alarms_of_removed(&store),
+            share_reserve(&store)
+        );
+    };
+    let task = health.check("disk-monitor", api_server::TASK_FIX);
+    task.keep_running(stop, work).await;
+}
+
+async fn report(store: &Store, server: &Path, check: &Check) {
+    loop {
+        let alarms = store.known_alarms();
+        let members = match alarms.is_empty() {
+            true => Vec::new(),
+            false => store.status().members,
+        };
+        let name = |id| {
+            let member = members.iter().find(|member| member.id == id);
+            member.map_or(format!("{id:x}"), |member| member.name.clone())
+        };
+        let own = disk_problem(&store.disk_status(), server);
+        match own.or_else(|| alarm_problem(&alarms, name)) {
+            Some((cause, fix)) => check.fail_with_fix(cause, fix),
+            None => check.pass(),
+        }
+        sleep(PERIOD).await;
+    }
+}
+
+/// Cause and fix.
+fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
+    let path = server.display();
+    if disk.age > STALE_AFTER {
+        let cause = format!("the disk of {path} has not responded for {STALE_AFTER:?}");
+        return Some((
+            cause,
+            "look at that disk, and at the kernel's log".to_owned(),
+        ));
+    }
+    if !disk.is_low {
+        return None;
+    }
+    let inodes = match disk.free_inodes {
+        u64::MAX => String::new(),
+        inodes => format!(", {inodes} inodes"),
+    };
+    let effect = match (disk.is_waiting, disk.blocks_writes) {
+        (true, _) => "this master cannot write at all",
+        (false, true) => {
+            "the store is out of space, and takes only deletions and updates of workloads"
+        }
+        (false, false) => "this master has stepped back, and the others go on",
+    };
+    Some((
+        format!(
+            "the disk of {path} is full ({} MiB{inodes} free): {effect}",
+            disk.free_bytes >> 20
+        ),
+        "delete files on it, or the pods that fill it, until 80 MiB and 320 inodes are free"
+            .to_owned(),
+    ))
+}
+
+/// Cause and fix.
+fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(String, String)> {
+    let worst = alarms.iter().max_by_key(|alarm| alarm.kind)?;
+    let master = name(worst.member_id);
+    Some(match worst.kind {
+        AlarmKind::NoSpace => (
+            format!("the store is out of space: alarm NOSPACE of the master {master}"),
+            format!("free space on the disk of {master}; {FIX_QUOTA}"),
+        ),
+        AlarmKind::Corrupt => (
+            format!("the store refuses all requests: alarm CORRUPT of the master {master}"),
+            FIX_CORRUPT.to_owned(),
+        ),
+    })
+}
+
+/// etcd keeps the NOSPACE alarm of a removed member until an operator disarms it. If the quota is still used up, the next write
+/// raises it again.
+async fn clear_alarms_of_removed(store: &Store) {
+    loop {
+        sleep(PERIOD).await;
+        if !store.leader().is_leader || !store.is_out_of_space() {
+            continue;
+        }
+        let members = store.status().members;
+        let is_removed = |id| !members.iter().any(|member: &Member| member.id == id);
+        for Alarm { member_id, kind } in store.known_alarms() {
+            if kind == AlarmKind::NoSpace
+                && is_removed(member_id)
+                && let Err(error) = store.alarm_deactivate(member_id, kind).await
+            {
+                tracing::debug!(%error, "cannot disarm the alarm of a removed master");
+            }
+        }
+    }
+}
+
+/// Pods are watched only while the disk is low.
+async fn share_reserve(store: &Store) {
+    loop {
+        sleep(PERIOD).await;
+        if store.disk_status().is_low {
+            let recovered = async {
+                while store.disk_status().is_low {
+                    sleep(PERIOD).await;
+                }
+            };
+            tokio::select! {
+                () = recovered => {}
+                _ = share_while_pods_terminate(store) => {}
+            }
+        }
+    }
+}
+
+/// Ends with the watch.
+async fn share_while_pods_terminate(store: &Store) -> Option<()> {
+    let status = store.status();
+    let own = status.members.iter().find(|m| m.id == status.member_id)?;
+    let node = format!(r#""nodeName":"{}""#, own.name);
+    let request = WatchRequest {
+        range: KeyRange::prefix("/registry/pods/"),
+        ..WatchRequest::default()
+    };
+    let mut pods = store.watch(request).ok()?;
+    loop {
+        let batch = pods.next().await.ok()?;
+        let puts = batch.events.iter().filter(|e| e.kind == EventKind::Put);
+        let mut terminating = puts.map(|e| &e.kv.value).filter(|pod| is_terminating(pod));
+        if terminating.any(|pod| String::from_utf8_lossy(pod).contains(&node)) {
+            store.share_reserve(SHARE_RESERVE_FOR);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_state_of_the_disk_has_its_words() {
+        let cause = |change: fn(&mut DiskStatus)| {
+            let mut disk = DiskStatus::default();
+            change(&mut disk);
+            disk_problem(&disk, Path::new("/data")).map(|(cause, _)| cause)
+        };
+        let says = |change, expected: &str| {
+            let cause = cause(change).unwrap_or_default();
+            assert!(cause.contains(expected), "{cause}");
+        };
+        assert_eq!(cause(|_| {}), None);
+        says(|d| d.age = Duration::from_secs(9), "has not responded");
+        says(
+            |d| d.is_low = true,
+            "(0 MiB, 0 inodes free): this master has stepped back",
+        );
+        says(
+            |d| (d.is_low, d.blocks_writes) = (true, true),
+            "the store is out of space",
+        );
+        says(
+            |d| (d.is_low, d.is_waiting) = (true, true),
+            "cannot write at all",
+        );
+    }
+
+    #[test]
+    fn the_worst_alarm_is_named_with_its_master() {
+        let alarms = [(1, AlarmKind::Corrupt), (2, AlarmKind::NoSpace)];
+        let alarms = alarms.map(|(member_id, kind)| Alarm { member_id, kind });
+        let cause = |alarms| alarm_problem(alarms, |id| format!("m{id}")).map(|(cause, _)| cause);
+        assert_eq!(cause(&[]), None);
+        assert!(
+            cause(&alarms)
+                .unwrap()
+                .ends_with("CORRUPT of the master m1")
+        );
+        assert!(
+            cause(&alarms[1..])
+                .unwrap()
+                .ends_with("NOSPACE of the master m2")
+        );
+    }
+}
