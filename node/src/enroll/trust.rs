@@ -53,6 +53,8 @@ async fn told(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
     let mut config = Config::new(url);
     // Trust comes from a hash, not from this connection.
     config.accept_invalid_certs = true;
+    // Otherwise the system's CAs are loaded, and a minimal machine has none.
+    config.root_cert = Some(Vec::new());
     let client = Client::try_from(config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
     let info = api.get("cluster-info").await.map_err(|e| match e {
