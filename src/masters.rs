@@ -11,6 +11,7 @@ mod kept;
 mod left_out;
 mod life;
 mod member;
+mod node_name;
 mod rejoin;
 mod reset;
 mod seal;

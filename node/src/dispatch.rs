@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::admission::Refusal;
+use crate::api::WatchBackoff;
+use crate::clock::Moment;
 use crate::labels;
 use crate::pod::{Desired, Wakers, Worker, spec};
 use crate::shared::Shared;
@@ -98,7 +100,8 @@ impl Pods {
     pub(crate) async fn run(self: Arc<Self>) {
         let api: Api<Pod> = Api::all(self.shared.client.clone());
         let selector = format!("spec.nodeName={}", self.shared.config.node_name);
-        let stream = watcher(api, watcher::Config::default().fields(&selector)).default_backoff();
+        let stream = watcher(api, watcher::Config::default().fields(&selector))
+            .backoff(WatchBackoff::default());
         let mut stream = std::pin::pin!(stream);
         let mut listed: Vec<Pod> = Vec::new();
         loop {
@@ -118,6 +121,16 @@ impl Pods {
                 Some(Err(error)) => tracing::info!(%error, "watch of pods"),
                 None => break,
             }
+        }
+    }
+
+    /// Has every worker look at its tokens and timers again when the clock steps. Never returns.
+    pub(crate) async fn follow_clock(self: Arc<Self>) {
+        loop {
+            Moment::now().next_step().await;
+            tracing::info!("the clock has stepped");
+            let handles = self.handles.lock();
+            handles.values().for_each(|h| h.wakers.objects.notify_one());
         }
     }
 

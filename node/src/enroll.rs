@@ -4,28 +4,34 @@
 //! Everything goes through the API as with a kubelet's TLS bootstrap. It must not know pods.
 
 mod files;
+mod join;
 mod renew;
 mod request;
+pub(crate) mod settings;
 mod trust;
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::config::AuthInfo;
-use kube::{Api, Client};
+use health::Health;
+use tokio::sync::Notify;
 
+use crate::api::Servers;
 use crate::config::{Identity, Pem};
 use crate::known_servers;
+use crate::node::NameTaken;
 use files::Files;
 use request::{Purpose, Subject};
 
+pub(crate) use settings::ClusterSettings;
 pub use trust::{cluster_ca, key_hash, pem_der, pem_key_hash};
 
 /// Where the cluster says how its agents are to be set up.
 const SETTINGS: (&str, &str) = ("kube-system", "xebec-config");
+/// The folder of certificates in the agent's directory.
+const PKI: &str = "pki";
 
 /// Who wants to join what.
 #[derive(Debug, Clone)]
@@ -39,8 +45,10 @@ pub struct EnrollConfig {
     pub node_name: String,
     /// The node's InternalIP, which goes into its serving certificate.
     pub node_ip: IpAddr,
-    /// Where certificates and keys are kept; made if it is missing.
-    pub directory: PathBuf,
+    /// `DATA_DIR/agent`
+    pub agent_dir: PathBuf,
+    /// Where it is told what the node waits for.
+    pub health: Health,
 }
 
 /// What of a join token an agent uses.
@@ -79,6 +87,24 @@ pub enum EnrollError {
     /// The server cannot be asked.
     #[error("{server} does not answer: {message}")]
     Unreachable { server: String, message: String },
+    /// `--server` is no address.
+    #[error("--server: {0:?} is not of the form https://HOST:PORT")]
+    ServerAddress(String),
+    /// The request did not get through, or the cluster cannot take it now.
+    #[error("the cluster takes no certificate request now: {0}")]
+    Unavailable(String),
+    /// Another machine has the name.
+    #[error(transparent)]
+    NameTaken(#[from] NameTaken),
+    /// The client certificate is of no use, and there is no token of the cluster.
+    #[error(
+        "this node's certificate has expired or is not valid yet: set the clock if it is wrong, else give a new token: --token, \
+         from `xebec token create`"
+    )]
+    Expired,
+    /// A new certificate was not taken.
+    #[error("the new certificate is not valid by this machine's clock")]
+    Clock,
     /// The server is not of the cluster that the token is for.
     #[error(
         "{server} is not of the cluster that the token belongs to: its CA has the hash {found}, the token says {wanted}; \
@@ -118,13 +144,17 @@ pub enum EnrollError {
     Certificate(String),
 }
 
-/// How the cluster's agents are set up.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterSettings {
-    pub cluster_cidr: String,
-    pub service_cidr: String,
-    pub cluster_dns: IpAddr,
-    pub cluster_domain: String,
+impl EnrollError {
+    /// Whether the same attempt may succeed later.
+    fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable { .. }
+                | Self::Unavailable(_)
+                | Self::ClusterInfo { .. }
+                | Self::File { .. }
+        )
+    }
 }
 
 /// A node with certificates of its cluster.
@@ -132,10 +162,11 @@ pub struct ClusterSettings {
 pub struct Enrolled {
     config: EnrollConfig,
     files: Files,
+    ca_changed: Arc<Notify>,
 }
 
-/// Takes the certificates that are there, or asks for them with the token: also when they are of a CA that the cluster has
-/// no more, and the token is of the one that it has.
+/// Takes the certificates that are there, or waits for a master and asks for them with the token. Whether those that are
+/// there are still good is found out while the agent runs: neither a master nor the clock can be relied on now.
 ///
 /// # Errors
 /// See [`EnrollError`]; a wrong CA is found before the token is sent.
@@ -145,56 +176,40 @@ pub fn enroll(config: EnrollConfig) -> BoxFuture<'static, Result<Enrolled, Enrol
 }
 
 async fn enroll_node(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
-    let files = Files::open(&config.directory)?;
-    if let Some(certificate) = files.client_certificate()? {
-        let found = certificate.node_name();
-        if found != config.node_name {
-            return Err(EnrollError::OtherNode {
-                directory: config.directory.clone(),
-                found,
-                wanted: config.node_name.clone(),
-            });
-        }
-        if certificate.not_after <= SystemTime::now() {
-            tracing::warn!("the node's client certificate has expired: joining again");
-        } else if let Some(found) = trust::other_ca(&config.server, &files.ca_hashes()?).await {
-            let server = config.server.clone();
-            let token = config.token.as_ref().map(|token| token.ca_hash);
-            if !token.is_some_and(|hash| found.contains(&hash)) {
-                let found = trust::hex_list(&found);
-                return Err(EnrollError::CaChanged { server, found });
-            }
-            tracing::warn!("the cluster's CA was changed while this node was off: joining again");
-        } else {
-            return Ok(Enrolled { config, files });
-        }
+    if Servers::parse(std::slice::from_ref(&config.server)).is_err() {
+        return Err(EnrollError::ServerAddress(config.server));
     }
-    let token = config.token.as_ref().ok_or(EnrollError::NoToken)?;
-    let ca = trust::cluster_ca(&config.server, &token.ca_hash).await?;
-    files.write_ca(&ca)?;
-    let auth = AuthInfo {
-        token: Some(token.bootstrap.clone().into()),
-        ..AuthInfo::default()
+    let directory = config.agent_dir.join(PKI);
+    let enrolled = Enrolled {
+        files: Files::at(&directory),
+        config,
+        ca_changed: Arc::default(),
     };
-    let client = files.client(&config.server, auth)?;
-    let subject = Subject::of(&config, Purpose::Client);
-    let pair = request::certificate(&client, &subject).await?;
-    files.write_client(&pair)?;
-    if !files.has_serving() {
-        files.write_serving(&request::self_signed(&Subject::of(
-            &config,
-            Purpose::Serving,
-        ))?)?;
+    let Some(certificate) = enrolled.files.client_certificate()? else {
+        enrolled.join_first().await?;
+        return Ok(enrolled);
+    };
+    if certificate.node_name() != enrolled.config.node_name {
+        return Err(EnrollError::OtherNode {
+            directory,
+            found: certificate.node_name(),
+            wanted: enrolled.config.node_name,
+        });
     }
-    tracing::info!(
-        node = config.node_name,
-        server = config.server,
-        "joined the cluster"
-    );
-    Ok(Enrolled { config, files })
+    enrolled.ensure_serving()?;
+    Ok(enrolled)
 }
 
 impl Enrolled {
+    /// The agent's port needs some certificate before the cluster has given one.
+    fn ensure_serving(&self) -> Result<(), EnrollError> {
+        if self.files.has_serving() {
+            return Ok(());
+        }
+        let subject = Subject::of(&self.config, Purpose::Serving);
+        self.files.write_serving(&request::self_signed(&subject)?)
+    }
+
     /// The Node object's name.
     pub fn node_name(&self) -> &str {
         &self.config.node_name
@@ -230,70 +245,7 @@ impl Enrolled {
 
     /// Where the servers that the cluster names are kept.
     pub(crate) fn servers_file(&self) -> PathBuf {
-        self.config.directory.join("servers")
-    }
-
-    /// Asks the cluster how its agents are set up, at any server that answers.
-    ///
-    /// # Errors
-    /// When no API server answers or the settings are not complete.
-    pub async fn settings(&self) -> Result<ClusterSettings, EnrollError> {
-        let mut settings = self.settings_of(&self.config.server).await;
-        for server in self.servers().iter().skip(1) {
-            let Err(EnrollError::Unreachable { server: silent, .. }) = &settings else {
-                break;
-            };
-            tracing::warn!(silent, server, "asking another API server");
-            settings = self.settings_of(server).await;
-        }
-        settings
-    }
-
-    async fn settings_of(&self, server: &str) -> Result<ClusterSettings, EnrollError> {
-        let (namespace, name) = SETTINGS;
-        let api: Api<ConfigMap> = Api::namespaced(self.client(server)?, namespace);
-        let settings = api.get(name).await.map_err(|e| failed(server, e))?;
-        let data = settings.data.unwrap_or_default();
-        let value = |key: &str| {
-            data.get(key)
-                .cloned()
-                .ok_or_else(|| EnrollError::ClusterInfo {
-                    server: server.to_owned(),
-                    reason: format!("the ConfigMap {namespace}/{name} has no {key}"),
-                })
-        };
-        let dns = value("cluster-dns")?;
-        Ok(ClusterSettings {
-            cluster_cidr: value("cluster-cidr")?,
-            service_cidr: value("service-cidr")?,
-            cluster_domain: value("cluster-domain")?,
-            cluster_dns: dns.parse().map_err(|_| EnrollError::ClusterInfo {
-                server: server.to_owned(),
-                reason: format!("cluster-dns is no address: {dns:?}"),
-            })?,
-        })
-    }
-
-    /// A client of that API server as this node.
-    fn client(&self, server: &str) -> Result<Client, EnrollError> {
-        let (certificate, key) = self.files.client_pair();
-        let text = |path: &Path| Some(path.display().to_string());
-        let auth = AuthInfo {
-            client_certificate: text(&certificate),
-            client_key: text(&key),
-            ..AuthInfo::default()
-        };
-        self.files.client(server, auth)
-    }
-}
-
-fn failed(server: &str, error: kube::Error) -> EnrollError {
-    match error {
-        kube::Error::Api(status) => EnrollError::Refused(status.message.clone()),
-        other => EnrollError::Unreachable {
-            server: server.to_owned(),
-            message: other.to_string(),
-        },
+        self.config.agent_dir.join(PKI).join("servers")
     }
 }
 

@@ -37,6 +37,9 @@ pub enum AgentError {
         /// What it said.
         message: String,
     },
+    /// Another machine has the node's name.
+    #[error(transparent)]
+    NameTaken(#[from] crate::node::NameTaken),
     /// The API refuses the node.
     #[error("register node {name}: {source}")]
     Register {

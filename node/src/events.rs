@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
@@ -13,9 +14,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 
 use crate::pod::spec;
+use crate::tasks::Tasks;
 
 /// Events waiting to be sent; more are dropped, as the kubelet does.
 const QUEUE_LIMIT: usize = 1000;
@@ -43,18 +45,19 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// A recorder and the task that sends what it records, as `host`.
-    pub(crate) fn start(client: kube::Client, host: &str) -> Recorder {
+    /// A recorder, and the task that sends what it records, as `host`.
+    pub(crate) fn start(client: kube::Client, host: &str, tasks: &Tasks) -> Recorder {
         let (queue, notes) = mpsc::channel(QUEUE_LIMIT);
-        tokio::spawn(
-            Sender {
+        let state = (client, host.to_owned(), Arc::new(Mutex::new(notes)));
+        tasks.keep("events", state, |(client, host, notes)| async move {
+            let sender = Sender {
                 client,
-                host: host.to_string(),
+                host,
                 seen: HashMap::new(),
                 budget: HashMap::new(),
-            }
-            .run(notes),
-        );
+            };
+            sender.run(&mut *notes.lock().await).await;
+        });
         Recorder { queue }
     }
 
@@ -201,7 +204,7 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run(mut self, mut notes: mpsc::Receiver<Note>) {
+    async fn run(mut self, notes: &mut mpsc::Receiver<Note>) {
         while let Some(note) = notes.recv().await {
             let object = note.object.uid.clone().unwrap_or_default();
             if !self.allowed(object.clone(), note.at) {
@@ -218,7 +221,8 @@ impl Sender {
             self.budget.clear();
         }
         let (left, counted) = self.budget.entry(object).or_insert((BURST, now));
-        let quiet: SignedDuration = now.duration_since(*counted);
+        // The clock may have been set back.
+        let quiet = now.duration_since(*counted).max(SignedDuration::ZERO);
         *left = (*left + quiet.as_secs_f64() / REFILL_SECONDS).min(BURST);
         *counted = now;
         let allowed = *left >= 1.0;

@@ -6,8 +6,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use tokio_util::sync::CancellationToken;
+use std::time::Duration;
 
 use crate::api::Servers;
 use crate::network::ServiceCache;
@@ -15,27 +14,25 @@ use crate::network::ServiceCache;
 /// The Service that leads to the API servers.
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
+/// Wait after the file could not be written.
+const RETRY: Duration = Duration::from_secs(30);
 
-/// Has `servers` and the file `kept` follow what the cluster names, until `stop`.
-pub(crate) async fn follow(
-    services: Arc<ServiceCache>,
-    servers: Servers,
-    kept: Option<PathBuf>,
-    stop: CancellationToken,
-) {
+/// Has `servers` and the file `kept` follow what the cluster names.
+pub(crate) async fn follow(services: Arc<ServiceCache>, servers: Servers, kept: Option<PathBuf>) {
     let mut progress = services.progress();
+    let mut unsaved = false;
     loop {
         // First: the cache may have been filled before this began, and then nothing changes any more.
         let found = named(&services);
-        if !found.is_empty()
-            && servers.learn(found)
-            && let Some(kept) = &kept
-        {
-            write(kept, &servers.urls());
+        unsaved |= !found.is_empty() && servers.learn(found);
+        if unsaved {
+            unsaved = kept
+                .as_ref()
+                .is_some_and(|kept| !write(kept, &servers.urls()));
         }
         tokio::select! {
             changed = progress.changed() => if changed.is_err() { return },
-            () = stop.cancelled() => return,
+            () = tokio::time::sleep(RETRY), if unsaved => {}
         }
     }
 }
@@ -70,13 +67,14 @@ pub(crate) fn read(path: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Replaces the file.
-pub(crate) fn write(path: &Path, servers: &[String]) {
-    let next = path.with_extension("next");
-    let written = std::fs::write(&next, servers.join("\n") + "\n");
-    if let Err(error) = written.and_then(|()| std::fs::rename(&next, path)) {
-        tracing::warn!(path = %path.display(), %error, "the cluster's API servers are not kept for the next start");
+/// Replaces the file; whether that worked.
+fn write(path: &Path, servers: &[String]) -> bool {
+    let written = atomic_file::write(path, servers.join("\n") + "\n", 0o644);
+    if let Err(error) = &written {
+        let error = health::describe(error);
+        tracing::warn!(error, "failed to save the list of API servers");
     }
+    written.is_ok()
 }
 
 #[cfg(test)]
@@ -102,10 +100,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("servers");
         let servers = Servers::parse(&["https://10.0.0.1:6443".to_owned()]).unwrap();
-        let stop = CancellationToken::new();
-        stop.cancel();
         let services = Arc::new(cache("10.0.0.2"));
-        follow(services, servers.clone(), Some(path.clone()), stop).await;
+        futures::FutureExt::now_or_never(follow(services, servers.clone(), Some(path.clone())));
         let all = ["https://10.0.0.2:6443", "https://10.0.0.1:6443"];
         assert_eq!(servers.urls(), all);
         assert_eq!(read(&path), all);

@@ -6,6 +6,7 @@ mod admission;
 mod allocation;
 mod api;
 mod cgroups;
+mod clock;
 mod config;
 mod connections;
 mod container_config;
@@ -52,6 +53,7 @@ mod sandbox_config;
 mod self_fence;
 mod server;
 mod shared;
+mod tasks;
 mod tls;
 mod tolerations;
 mod tunnel;
@@ -65,12 +67,13 @@ pub use config::{
 };
 pub use containerd::find_program;
 pub use enroll::{
-    ClusterSettings, EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll,
-    key_hash, pem_der, pem_key_hash,
+    EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll, key_hash, pem_der,
+    pem_key_hash,
 };
 pub use error::AgentError;
 pub use halt::{halt, wipe};
+pub use healthz::serve_healthz;
 pub use needs::{Lack, lacking_in_kernel, lacking_programs};
-pub use node::EvictionHard;
+pub use node::{EvictionHard, NameTaken, NodeKey};
 pub use runtime::run;
 pub use volumes::remove_tree;

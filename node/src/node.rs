@@ -1,16 +1,23 @@
 //! The node's own object: registered at start, its status kept true, its Lease renewed.
 
+mod disk;
 mod eviction;
 mod heartbeat;
+mod key;
 mod lease;
 mod machine;
 mod own;
+mod readiness;
+mod registration;
 mod status;
 
+pub(crate) use disk::probe_disk;
 pub use eviction::EvictionHard;
 pub(crate) use eviction::{Resource, Supply};
-pub(crate) use heartbeat::{Heartbeat, LOOK_PERIOD, REPORT_PERIOD, register};
-pub(crate) use lease::{DURATION_SECONDS, renew};
+pub(crate) use heartbeat::{Heartbeat, LOOK_PERIOD, REPORT_PERIOD};
+pub use key::{NameTaken, NodeKey};
+pub(crate) use lease::{DURATION_SECONDS, LeaseHolder};
 pub(crate) use machine::{Machine, allocatable};
-pub(crate) use own::{OwnNode, follow};
+pub(crate) use own::OwnNode;
+pub(crate) use registration::Registrar;
 pub(crate) use status::KUBELET_VERSION;

@@ -17,6 +17,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::api::WatchBackoff;
+
 /// How long the first answer about an object may take, as the kubelet's.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
@@ -115,7 +117,7 @@ where
         let api: Api<K> = Api::namespaced(self.client.clone(), namespace);
         let (name, to_wake) = (name.to_string(), holders.clone());
         tokio::spawn(async move {
-            let stream = watcher::watch_object(api, &name).default_backoff();
+            let stream = watcher::watch_object(api, &name).backoff(WatchBackoff::default());
             let mut stream = std::pin::pin!(stream);
             loop {
                 let item = tokio::select! {

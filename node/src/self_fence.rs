@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
@@ -21,6 +21,8 @@ pub(crate) const ANNOTATION: &str = "xebec.io/self-fence";
 pub(crate) const REASON: &str = "NodeUnreachable";
 /// No pod ends sooner than this: a Lease holds as long, and a short pause of the masters is no reason.
 const PATIENCE: Duration = Duration::from_secs(40);
+/// A Node that is not marked unreachable may be so a moment later, without the grace period that follows a renewal.
+const MARGIN: Duration = Duration::from_secs(20);
 
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
@@ -37,6 +39,18 @@ impl Contact {
     /// A renewal that was asked for at `asked` has succeeded.
     pub(crate) fn made(&self, asked: Instant) {
         *self.0.lock() = asked;
+    }
+
+    /// The Lease is refused, but the Node could be read at `asked`. Until the cluster marks it unreachable, nobody takes its pods.
+    pub(crate) fn read_node(&self, node: &Node, asked: Instant) {
+        let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
+        let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
+        let is_lost = taints.any(|taint| taint.key == UNREACHABLE)
+            || conditions.any(|c| c.type_ == "Ready" && c.status == "Unknown");
+        if let Some(at) = asked.checked_sub(MARGIN).filter(|_| !is_lost) {
+            let mut last = self.0.lock();
+            *last = at.max(*last);
+        }
     }
 
     /// When the pod must end unless there is contact before; none if it may run on. Wall-clock time, counted by a clock that
@@ -100,6 +114,25 @@ mod tests {
             &json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]),
             Some(0),
         );
+    }
+
+    #[test]
+    fn a_refused_lease_ends_pods_only_once_the_cluster_has_given_the_node_up() {
+        let check = |node: Value, expected: i64| {
+            let (contact, now) = (Contact::new(), Timestamp::UNIX_EPOCH);
+            contact.made(Instant::now().checked_sub(PATIENCE).expect("uptime"));
+            contact.read_node(
+                &serde_json::from_value(node).expect("a node"),
+                Instant::now(),
+            );
+            let end = contact.end_of(&pod(&json!([])), now).expect("an end");
+            assert_eq!((end.as_second() + 9) / 10 * 10, expected);
+        };
+        let ready = |status| json!({"conditions": [{"type": "Ready", "status": status}]});
+        check(json!({"metadata": {}, "status": ready("True")}), 20);
+        check(json!({"metadata": {}, "status": ready("Unknown")}), 0);
+        let taints = json!([{"key": UNREACHABLE, "effect": "NoExecute"}]);
+        check(json!({"metadata": {}, "spec": {"taints": taints}}), 0);
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) sysctls: Allowlist,
     pub(crate) user_ids: UserIds,
     pub(crate) pull_records: PullRecords,
-    pub(crate) host_ports: HostPorts,
+    pub(crate) host_ports: Arc<HostPorts>,
     /// Where masters may be connected with pods.
     pub(crate) pod_places: PodPlaces,
     /// What ends pods while no master can be reached; none unless the agent was told to.

@@ -11,6 +11,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, StatusCode, Uri};
 use http_body_util::Empty;
@@ -62,6 +64,8 @@ impl OpenError {
 pub(crate) async fn keep(shared: Arc<Shared>, servers: Servers, stop: CancellationToken) {
     let mut changes = servers.changes();
     let mut kept = HashMap::new();
+    // Polled here, so that whoever supervises this task sees their panics too.
+    let mut running = FuturesUnordered::new();
     loop {
         let urls = servers.urls();
         kept.retain(|url, _| urls.contains(url));
@@ -69,11 +73,12 @@ pub(crate) async fn keep(shared: Arc<Shared>, servers: Servers, stop: Cancellati
             kept.entry(url).or_insert_with_key(|url| {
                 let wanted = CancellationToken::new();
                 let keep = keep_one(shared.clone(), url.clone(), wanted.clone(), stop.clone());
-                tokio::spawn(keep);
+                running.push(keep);
                 wanted.drop_guard()
             });
         }
         tokio::select! {
+            Some(()) = running.next() => {}
             changed = changes.changed() => if changed.is_err() { return },
             () = stop.cancelled() => return,
         }

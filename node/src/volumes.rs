@@ -324,7 +324,7 @@ fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
 fn follow_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDriver> {
     let (store, writer) = reflector::store();
     let changes = watcher(Api::<CSIDriver>::all(client), watcher::Config::default());
-    let changes = reflector(writer, changes.default_backoff());
+    let changes = reflector(writer, changes.backoff(crate::api::WatchBackoff::default()));
     tokio::spawn(async move {
         let changes = changes.for_each(|change| {
             if let Err(error) = change {

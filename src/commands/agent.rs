@@ -1,74 +1,97 @@
 //! `xebec agent`: a worker that joins a cluster by a token and runs its pods.
 
+use std::fs::File;
+use std::net::IpAddr;
+
 use anyhow::{Context, Result, bail};
-use node::{AgentConfig, EnrollConfig, EnrollToken};
+use health::Health;
+use node::{AgentConfig, EnrollConfig, EnrollToken, Enrolled};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::AgentArgs;
+use crate::data_disk::DataDisk;
 use crate::join_token::JoinToken;
-use crate::process::{StopSignals, notify_ready, notify_stopping};
-use crate::{data_dir, logging, machine};
+use crate::process::{self, StopSignals, notify_ready, notify_stopping};
+use crate::service::Service;
+use crate::{data_dir, health_socket, logging, machine};
 
 pub async fn run(args: AgentArgs) -> Result<()> {
     logging::init(&args.log)?;
     if !machine::is_root() {
         bail!("running containers needs root: run as root");
     }
+    let node_name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
+    let token = token(&args)?;
     let mut signals = StopSignals::install()?;
-    let shutdown = CancellationToken::new();
-    let config = enroll_config(&args)?;
-    let _used = data_dir::open(&args.data_dir, "agent")?;
-    let enrolled = tokio::select! {
-        enrolled = node::enroll(config) => enrolled?,
+    let (shutdown, health) = (CancellationToken::new(), Health::default());
+    node::serve_healthz(args.agent.healthz_port, health.clone(), shutdown.clone()).await?;
+    let _socket = health_socket::serve(&args.data_dir, &node_name, None, Some(health.clone()));
+    let (_used, enrolled) = tokio::select! {
+        enrolled = enroll(&args, node_name.clone(), token, &health) => enrolled?,
         () = signals.received() => return Ok(()),
     };
-    let config = agent_config(&args, &enrolled).await?;
+    let (config, address) = (agent_config(&args, &enrolled, &health), enrolled.node_ip());
     let mut agent = tokio::spawn(node::run(config, Some(enrolled), shutdown.clone()));
     notify_ready();
-    let outcome = tokio::select! {
-        () = signals.received() => Ok(()),
-        ended = &mut agent => match ended.context("the node agent")? {
-            Ok(()) => bail!("the node agent has ended"),
-            Err(error) => Err(error.into()),
-        },
-    };
-    tracing::info!("stopping; a second signal stops at once");
-    notify_stopping();
-    let stop = async {
-        shutdown.cancel();
-        if !agent.is_finished() {
-            let _ = agent.await;
+    let new_address: Option<IpAddr> = tokio::select! {
+        () = signals.received() => None,
+        new = machine::address_changed(address, &health), if args.node_ip.is_none() => Some(new),
+        ended = &mut agent => {
+            ended.context("the node agent")??;
+            bail!("the node agent has ended")
         }
     };
+    if new_address.is_none() {
+        tracing::info!("stopping; a second signal stops at once");
+        notify_stopping();
+    }
+    shutdown.cancel();
     tokio::select! {
-        () = stop => outcome,
-        () = signals.received() => bail!("stopped at once by a second signal"),
+        _ = agent => new_address.map_or(Ok(()), |_| Err(process::restart())),
+        () = signals.received() => match new_address {
+            Some(_) => Ok(()),
+            None => bail!("stopped at once by a second signal"),
+        },
     }
 }
 
-fn enroll_config(args: &AgentArgs) -> Result<EnrollConfig> {
+fn token(args: &AgentArgs) -> Result<Option<EnrollToken>> {
     let token = args.token.as_deref().map(str::parse::<JoinToken>);
     let token = token.transpose().context("--token")?;
-    Ok(EnrollConfig {
-        server: args.server.trim_end_matches('/').to_owned(),
-        token: token.map(|token| EnrollToken {
-            ca_hash: token.ca_hash,
-            bootstrap: token.bootstrap.to_string(),
-        }),
-        node_name: match &args.node_name {
-            Some(name) => name.clone(),
-            None => machine::node_name()?,
-        },
-        node_ip: match args.node_ip {
-            Some(address) => address,
-            None => machine::default_address()?,
-        },
-        directory: args.data_dir.join("agent/pki"),
-    })
+    Ok(token.map(|token| EnrollToken {
+        ca_hash: token.ca_hash,
+        bootstrap: token.bootstrap.to_string(),
+    }))
 }
 
-async fn agent_config(args: &AgentArgs, enrolled: &node::Enrolled) -> Result<AgentConfig> {
-    let settings = enrolled.settings().await?;
+/// Waits for the data directory, an address and, at the first start, a master. The directory counts as used while the file is open.
+async fn enroll(
+    args: &AgentArgs,
+    node_name: String,
+    token: Option<EnrollToken>,
+    health: &Health,
+) -> Result<(File, Enrolled)> {
+    let disk = DataDisk::new(Service::AGENT, args.config.as_deref(), &args.data_dir);
+    disk.wait(health).await;
+    let used = data_dir::open(&args.data_dir, "agent")?;
+    let node_ip = match args.node_ip {
+        Some(address) => address,
+        None => machine::wait_for_address(health).await,
+    };
+    let config = EnrollConfig {
+        server: args.server.trim_end_matches('/').to_owned(),
+        token,
+        node_name,
+        node_ip,
+        agent_dir: args.data_dir.join("agent"),
+        health: health.clone(),
+    };
+    let enrolled = node::enroll(config).await?;
+    disk.record();
+    Ok((used, enrolled))
+}
+
+fn agent_config(args: &AgentArgs, enrolled: &Enrolled, health: &Health) -> AgentConfig {
     let mut config = AgentConfig::new(
         args.server.clone(),
         enrolled.ca(),
@@ -80,9 +103,6 @@ async fn agent_config(args: &AgentArgs, enrolled: &node::Enrolled) -> Result<Age
     );
     config.servers = enrolled.servers();
     args.agent.configure(&mut config);
-    config.cluster_dns = Some(settings.cluster_dns);
-    config.cluster_domain = settings.cluster_domain;
-    config.cluster_cidr = settings.cluster_cidr;
-    config.service_cidr = settings.service_cidr;
-    Ok(config)
+    config.health = health.clone();
+    config
 }

@@ -144,6 +144,7 @@ impl Masters {
                 "this master listens for no others: it runs with --store-peer-port 0",
             ));
         }
+        super::node_name::check(&self.store, &master.name, request.headers).await?;
         let members = self.add(&master).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
         let sealed = seal::seal(&secret, &bundle.to_json()).map_err(Status::internal_error)?;

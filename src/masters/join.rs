@@ -181,7 +181,9 @@ pub async fn join(
         peer_url: peer_url(member.advertise_address, member.peer_port),
         settings: args.into(),
     };
-    let answer = ask(first, &ca, token, &request).await?;
+    let node_key = (!args.disable_agent).then(|| node::NodeKey::open(&args.data_dir.join("agent")));
+    let node_key = node_key.transpose()?.map(|key| key.public());
+    let answer = ask(first, &ca, token, &request, node_key).await?;
     let sealed = hex::decode(&answer.sealed).context("the answer is not whole")?;
     let bundle = Bundle::from_json(&seal::open(&token.bootstrap.secret, &sealed)?)?;
     ensure!(
@@ -206,6 +208,7 @@ async fn ask(
     ca: &str,
     token: &JoinToken,
     request: &JoinRequest,
+    node_key: Option<String>,
 ) -> Result<JoinAnswer> {
     let mut config = kube::Config::new(first.parse().context("--join")?);
     config.root_cert = Some(vec![
@@ -215,6 +218,10 @@ async fn ask(
         token: Some(token.bootstrap.to_string().into()),
         ..AuthInfo::default()
     };
+    if let Some(key) = node_key {
+        let header = (super::node_name::HEADER.parse()?, key.parse()?);
+        config.headers.push(header);
+    }
     let client = kube::Client::try_from(config)?;
     let body = serde_json::to_vec(request)?;
     let mut delay = FIRST_RETRY;

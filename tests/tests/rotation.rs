@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use tests::{
     Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token, xebec,
 };
@@ -110,15 +110,12 @@ fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
 /// A node that has missed all of it says what to do, and a new token brings it back.
 fn comes_back(master: &Machine, kubectl: &Kubectl, node: &mut Machine) -> Result<()> {
     node.spawn()?;
-    let mut refused = node.process.take().context("running")?;
-    eventually("it gives up", PATIENCE, || match refused.ended()? {
-        Some(_) => Ok(()),
-        None => bail!("it goes on: {}", refused.tail()),
+    let waiting = node.process.take().context("running")?;
+    eventually("it says what it waits for", PATIENCE, || {
+        let log = std::fs::read_to_string(node.data_dir().join("log"))?;
+        contains(&log, "the cluster's CA was changed while this node was off")
     })?;
-    contains(
-        &refused.tail(),
-        "the cluster's CA was changed while this node was off",
-    )?;
+    waiting.stop()?;
     let secret = token(&master.kubeconfig(), &["create"])?;
     node.arguments.retain(|flag| !flag.starts_with("--token"));
     node.arguments.push(format!("--token={}", secret.trim()));

@@ -91,9 +91,12 @@ const MARKS: &[(&str, End)] = &[
         "batch.kubernetes.io/job-tracking",
         By("control-plane/controllers/src/job.rs"),
     ),
-    ("beta.kubernetes.io/arch", By("node/src/node/heartbeat.rs")),
+    (
+        "beta.kubernetes.io/arch",
+        By("node/src/node/registration.rs"),
+    ),
     ("beta.kubernetes.io/instance-type", User),
-    ("beta.kubernetes.io/os", By("node/src/node/heartbeat.rs")),
+    ("beta.kubernetes.io/os", By("node/src/node/registration.rs")),
     ("bootstrap.kubernetes.io/token", NoMark),
     // Of snapshots in the runtime: the agent removes them with their last user.
     (
@@ -166,7 +169,7 @@ const MARKS: &[(&str, End)] = &[
         "kubectl.kubernetes.io/last-applied-configuration",
         By("control-plane/machinery/src/apply.rs"),
     ),
-    ("kubernetes.io/arch", By("node/src/node/heartbeat.rs")),
+    ("kubernetes.io/arch", By("node/src/node/registration.rs")),
     ("kubernetes.io/basic-auth", NoMark),
     ("kubernetes.io/bootstrapping", WithObject),
     ("kubernetes.io/cluster-service", WithObject),
@@ -179,7 +182,10 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/dockercfg", NoMark),
     ("kubernetes.io/dockerconfigjson", NoMark),
     ("kubernetes.io/enforce-mountable-secrets", User),
-    ("kubernetes.io/hostname", By("node/src/node/heartbeat.rs")),
+    (
+        "kubernetes.io/hostname",
+        By("node/src/node/registration.rs"),
+    ),
     ("kubernetes.io/ingress.class", User),
     ("kubernetes.io/job-controller", NoMark),
     ("kubernetes.io/kube-apiserver-client", NoMark),
@@ -201,7 +207,7 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/name", WithObject),
     ("kubernetes.io/nfs", NoMark),
     ("kubernetes.io/no-provisioner", NoMark),
-    ("kubernetes.io/os", By("node/src/node/heartbeat.rs")),
+    ("kubernetes.io/os", By("node/src/node/registration.rs")),
     // Of volumes that come from other clusters.
     (
         "kubernetes.io/pv-controller",
@@ -340,6 +346,8 @@ const MARKS: &[(&str, End)] = &[
         "volumes.kubernetes.io/controller-managed-attach-detach",
         WithObject,
     ),
+    ("xebec.io/node-key", WithObject),
+    ("xebec.io/node-key-signature", WithObject),
     ("xebec.io/self-fence", By("node/src/self_fence.rs")),
 ];
 

@@ -4,6 +4,7 @@
 
 mod approval;
 mod cleaning;
+mod node_names;
 mod request;
 mod signing;
 

@@ -83,6 +83,24 @@ impl Check {
         }));
     }
 
+    /// Fails without a warning in the log: for what is awaited in the normal course of a start.
+    pub fn pending(&self, cause: impl fmt::Display) {
+        let problem = Some(Problem {
+            check: self.name.to_owned(),
+            cause: cause.to_string(),
+            fix: self.fix.to_owned(),
+        });
+        self.health
+            .0
+            .send_modify(|checks| drop(checks.insert(self.name, problem)));
+    }
+
+    /// Whether the last report was a pass.
+    pub fn passes(&self) -> bool {
+        let checks = self.health.0.borrow();
+        checks.get(self.name).is_none_or(Option::is_none)
+    }
+
     /// Passes or fails by the outcome of one round of work.
     pub fn record<T, E: fmt::Display>(&self, outcome: &Result<T, E>) {
         match outcome {

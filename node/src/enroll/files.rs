@@ -1,19 +1,21 @@
 //! The node's certificates on disk: keys readable by root alone, each pair replaced as one.
 
 use std::fs;
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kube::config::AuthInfo;
-use kube::{Client, Config};
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::request::{Pair, Purpose};
-use super::{EnrollConfig, EnrollError};
+use super::{ClusterSettings, EnrollConfig, EnrollError};
+
+/// A certificate that begins within this time counts as valid: a node without NTP may be hours behind its masters.
+const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
+/// The client certificate before the last renewal, which may have been made while all clocks were ahead.
+const PREVIOUS_CLIENT: &str = "client-previous.pem";
+const SETTINGS: &str = "settings.json";
 
 /// The directory with the node's certificates.
 #[derive(Debug, Clone)]
@@ -36,6 +38,14 @@ pub(super) struct Certificate {
 }
 
 impl Certificate {
+    pub(super) fn parse(pem: &[u8]) -> Result<Self, String> {
+        parse(pem)
+    }
+
+    pub(super) fn is_valid_at(&self, now: SystemTime) -> bool {
+        self.not_before <= now + CLOCK_SKEW && now < self.not_after
+    }
+
     /// The node that it is for.
     pub(super) fn node_name(&self) -> String {
         let name = self.common_name.strip_prefix("system:node:");
@@ -58,18 +68,11 @@ impl Certificate {
 }
 
 impl Files {
-    pub(super) fn open(directory: &Path) -> Result<Self, EnrollError> {
-        let made = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory);
-        made.map_err(|source| EnrollError::File {
-            path: directory.to_owned(),
-            source,
-        })?;
-        Ok(Self {
+    /// The directory is made with the first file.
+    pub(super) fn at(directory: &Path) -> Self {
+        Self {
             directory: directory.to_owned(),
-        })
+        }
     }
 
     pub(super) fn ca(&self) -> PathBuf {
@@ -136,10 +139,34 @@ impl Files {
     }
 
     pub(super) fn write_client(&self, pair: &Pair) -> Result<(), EnrollError> {
-        write(
-            &self.client_pair().0,
-            &format!("{}{}", pair.certificate, pair.key),
-        )
+        let path = self.client_pair().0;
+        if let Ok(previous) = fs::read_to_string(&path) {
+            write(&self.directory.join(PREVIOUS_CLIENT), &previous)?;
+        }
+        write(&path, &format!("{}{}", pair.certificate, pair.key))
+    }
+
+    /// Whether the cluster should accept it, if this machine's clock is right.
+    pub(super) fn is_usable(&self, certificate: &Certificate, now: SystemTime) -> bool {
+        let ca = self.ca_certificate().ok().flatten();
+        certificate.is_valid_at(now)
+            && !certificate.self_signed
+            && !ca.is_some_and(|ca| certificate.is_of_another(&ca))
+    }
+
+    pub(super) fn has_usable_client(&self, now: SystemTime) -> Result<bool, EnrollError> {
+        let certificate = self.client_certificate()?;
+        Ok(certificate.is_some_and(|certificate| self.is_usable(&certificate, now)))
+    }
+
+    /// Goes back to the previous client certificate; false if that is of no use.
+    pub(super) fn restore_client(&self, now: SystemTime) -> Result<bool, EnrollError> {
+        let previous = fs::read_to_string(self.directory.join(PREVIOUS_CLIENT)).unwrap_or_default();
+        if !parse(previous.as_bytes()).is_ok_and(|certificate| self.is_usable(&certificate, now)) {
+            return Ok(false);
+        }
+        tracing::info!("going back to the node's previous client certificate");
+        write(&self.client_pair().0, &previous).map(|()| true)
     }
 
     pub(super) fn write_serving(&self, pair: &Pair) -> Result<(), EnrollError> {
@@ -149,37 +176,21 @@ impl Files {
         )
     }
 
-    /// A client of the API that trusts the cluster's CA alone.
-    pub(super) fn client(&self, server: &str, auth: AuthInfo) -> Result<Client, EnrollError> {
-        let bad = |e: &dyn std::fmt::Display| EnrollError::Certificate(e.to_string());
-        let url = server.parse().map_err(|e: http::uri::InvalidUri| bad(&e))?;
-        let path = self.ca();
-        let ca = fs::read(&path).map_err(|source| EnrollError::File { path, source })?;
-        let cas =
-            x509_parser::pem::Pem::iter_from_buffer(&ca).map(|pem| pem.map(|pem| pem.contents));
-        let mut config = Config::new(url);
-        config.root_cert = Some(cas.collect::<Result<_, _>>().map_err(|e| bad(&e))?);
-        config.auth_info = auth;
-        Client::try_from(config).map_err(|e| bad(&e))
+    /// None if they cannot be read.
+    pub(super) fn settings(&self) -> Option<ClusterSettings> {
+        serde_json::from_slice(&fs::read(self.directory.join(SETTINGS)).ok()?).ok()
+    }
+
+    pub(super) fn write_settings(&self, settings: &ClusterSettings) -> Result<(), EnrollError> {
+        let text = serde_json::to_string(settings).expect("texts are JSON");
+        write(&self.directory.join(SETTINGS), &text)
     }
 }
 
 fn write(path: &Path, text: &str) -> Result<(), EnrollError> {
-    let temporary = path.with_extension("new");
-    let written = || {
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    written().map_err(|source| EnrollError::File {
-        path: path.to_owned(),
-        source,
+    atomic_file::write_private(path, text).map_err(|error| EnrollError::File {
+        path: error.path,
+        source: error.source,
     })
 }
 
@@ -257,17 +268,51 @@ mod tests {
     use super::super::request::{Subject, self_signed};
     use super::*;
 
+    fn year(year: i32) -> SystemTime {
+        rcgen::date_time_ymd(year, 6, 1).into()
+    }
+
+    /// Valid during that year.
+    fn issued(year: i32) -> Pair {
+        let [key, ca_key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+        let ca = rcgen::Issuer::new(rcgen::CertificateParams::default(), ca_key);
+        let mut params = rcgen::CertificateParams::default();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "n1");
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        params.not_after = rcgen::date_time_ymd(year + 1, 1, 1);
+        Pair {
+            certificate: params.signed_by(&key, &ca).unwrap().pem(),
+            key: key.serialize_pem(),
+        }
+    }
+
+    #[test]
+    fn a_renewal_into_the_future_can_be_undone() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::at(directory.path());
+        files.write_client(&issued(2030)).unwrap();
+        files.write_client(&issued(2031)).unwrap();
+        assert!(!files.has_usable_client(year(2030)).unwrap());
+        assert!(!files.restore_client(year(2035)).unwrap());
+        assert!(files.has_usable_client(year(2031)).unwrap());
+        assert!(files.restore_client(year(2030)).unwrap());
+        assert!(files.has_usable_client(year(2030)).unwrap());
+    }
+
     #[test]
     fn a_pair_is_read_as_it_was_written() {
         let directory = tempfile::tempdir().expect("a directory");
-        let files = Files::open(directory.path()).expect("the directory can be used");
+        let files = Files::at(directory.path());
         assert_eq!(files.client_certificate().expect("no error"), None);
         let config = EnrollConfig {
             server: "https://a:1".into(),
             token: None,
             node_name: "n1".into(),
             node_ip: [192, 0, 2, 1].into(),
-            directory: directory.path().to_owned(),
+            agent_dir: directory.path().to_owned(),
+            health: health::Health::default(),
         };
         let pair = self_signed(&Subject::of(&config, Purpose::Serving)).expect("a pair");
         files.write_serving(&pair).expect("written");

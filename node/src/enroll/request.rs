@@ -1,6 +1,7 @@
 //! Certificate requests: what a node asks for, and how it waits for the answer.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use futures::TryStreamExt;
 use k8s_openapi::ByteString;
@@ -14,6 +15,11 @@ use kube::{Client, ResourceExt};
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
 use super::{EnrollConfig, EnrollError};
+use crate::api::{self, WatchBackoff};
+use crate::node::{NameTaken, NodeKey};
+
+/// Why masters deny a request for the name of another machine.
+const NAME_IN_USE: &str = "NodeNameInUse";
 
 /// What a certificate is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +36,8 @@ pub(super) struct Subject {
     purpose: Purpose,
     node_name: String,
     node_ip: IpAddr,
+    /// Where the node key is.
+    agent_dir: PathBuf,
 }
 
 /// A certificate and its key in PEM.
@@ -48,6 +56,7 @@ impl Subject {
             purpose,
             node_name: config.node_name.clone(),
             node_ip: config.node_ip,
+            agent_dir: config.agent_dir.clone(),
         }
     }
 
@@ -91,14 +100,20 @@ pub(super) fn self_signed(subject: &Subject) -> Result<Pair, EnrollError> {
 pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pair, EnrollError> {
     let key = KeyPair::generate().map_err(failed)?;
     let request = subject.params()?.serialize_request(&key).map_err(failed)?;
+    let request = request.pem().map_err(failed)?.into_bytes();
+    let node_key = NodeKey::open(&subject.agent_dir).map_err(|source| EnrollError::File {
+        path: subject.agent_dir.clone(),
+        source,
+    })?;
     let (signer, usage) = subject.signer();
     let wanted = CertificateSigningRequest {
         metadata: ObjectMeta {
             generate_name: Some("csr-".to_owned()),
+            annotations: Some(node_key.sign(&request)),
             ..ObjectMeta::default()
         },
         spec: CertificateSigningRequestSpec {
-            request: ByteString(request.pem().map_err(failed)?.into_bytes()),
+            request: ByteString(request),
             signer_name: signer.to_owned(),
             usages: Some(vec!["digital signature".to_owned(), usage.to_owned()]),
             ..CertificateSigningRequestSpec::default()
@@ -106,11 +121,8 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
         status: None,
     };
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let made = api
-        .create(&PostParams::default(), &wanted)
-        .await
-        .map_err(refused)?;
-    let certificate = issued(api, &made.name_any()).await?;
+    let made = api::briefly(api.create(&PostParams::default(), &wanted)).await;
+    let certificate = issued(api, &made.map_err(refused)?.name_any(), &subject.node_name).await?;
     Ok(Pair {
         certificate,
         key: key.serialize_pem(),
@@ -118,16 +130,20 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
 }
 
 fn refused(error: kube::Error) -> EnrollError {
-    match error {
-        kube::Error::Api(status) if status.code == 401 => EnrollError::UnknownToken,
-        kube::Error::Api(status) => EnrollError::Refused(status.message.clone()),
-        other => EnrollError::Refused(other.to_string()),
+    match api::code(&error) {
+        Some(401) => EnrollError::UnknownToken,
+        None | Some(429 | 500..) => EnrollError::Unavailable(api::message(&error)),
+        Some(_) => EnrollError::Refused(api::message(&error)),
     }
 }
 
-async fn issued(api: Api<CertificateSigningRequest>, name: &str) -> Result<String, EnrollError> {
-    let gone = || EnrollError::Refused(format!("the request {name} was deleted"));
-    let stream = watcher::watch_object(api, name).default_backoff();
+async fn issued(
+    api: Api<CertificateSigningRequest>,
+    name: &str,
+    node: &str,
+) -> Result<String, EnrollError> {
+    let gone = || EnrollError::Unavailable(format!("the request {name} was deleted"));
+    let stream = watcher::watch_object(api, name).backoff(WatchBackoff::default());
     let mut stream = std::pin::pin!(stream);
     loop {
         let request = match stream.try_next().await {
@@ -140,6 +156,9 @@ async fn issued(api: Api<CertificateSigningRequest>, name: &str) -> Result<Strin
         };
         let status = request.status.unwrap_or_default();
         for condition in status.conditions.unwrap_or_default() {
+            if condition.reason.as_deref() == Some(NAME_IN_USE) {
+                return Err(NameTaken(node.to_owned()).into());
+            }
             if matches!(condition.type_.as_str(), "Denied" | "Failed") {
                 return Err(EnrollError::Refused(format!(
                     "the request {name} was {}: {}",

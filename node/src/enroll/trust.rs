@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::EnrollError;
+use crate::api;
 
 /// Reads `kube-public/cluster-info` from a server that is not trusted yet; gives the PEM of the CA whose public key has this hash.
 ///
@@ -28,11 +29,13 @@ pub async fn cluster_ca(server: &str, wanted: &[u8; 32]) -> Result<String, Enrol
     })
 }
 
-/// The hashes of the CAs that a server names, if none of them is held. None as well if it does not say: then nothing is known.
-pub(super) async fn other_ca(server: &str, held: &[[u8; 32]]) -> Option<Vec<[u8; 32]>> {
-    let told = told(server).await.ok()?;
-    let hashes: Vec<[u8; 32]> = told.into_iter().map(|(hash, _)| hash).collect();
-    (!hashes.iter().any(|hash| held.contains(hash))).then_some(hashes)
+/// The hashes of the CAs that a server names.
+pub(super) async fn ca_hashes(server: &str) -> Result<Vec<[u8; 32]>, EnrollError> {
+    Ok(told(server)
+        .await?
+        .into_iter()
+        .map(|(hash, _)| hash)
+        .collect())
 }
 
 /// As people are shown them.
@@ -57,13 +60,15 @@ async fn told(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
     config.root_cert = Some(Vec::new());
     let client = Client::try_from(config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
-    let info = api.get("cluster-info").await.map_err(|e| match e {
-        kube::Error::Api(status) => unusable(status.message.clone()),
-        other => EnrollError::Unreachable {
-            server: server.to_owned(),
-            message: innermost(&other),
-        },
-    })?;
+    let info = api::briefly(api.get("cluster-info"))
+        .await
+        .map_err(|e| match e {
+            kube::Error::Api(status) => unusable(status.message.clone()),
+            other => EnrollError::Unreachable {
+                server: server.to_owned(),
+                message: api::message(&other),
+            },
+        })?;
     let text = info.data.unwrap_or_default().remove("kubeconfig");
     let text = text.ok_or_else(|| unusable("cluster-info holds no kubeconfig".to_owned()))?;
     hashed(&ca_of(&text).map_err(unusable)?).map_err(unusable)
@@ -81,15 +86,6 @@ fn pem_certificates(pem: &str) -> impl Iterator<Item = String> + '_ {
     const END: &str = "-----END CERTIFICATE-----";
     let parts = pem.split_inclusive(END).filter(|part| part.contains(END));
     parts.map(|part| format!("{}\n", part.trim()))
-}
-
-/// The last cause, which says what really happened.
-fn innermost(error: &dyn std::error::Error) -> String {
-    let mut last = error;
-    while let Some(source) = last.source() {
-        last = source;
-    }
-    last.to_string()
 }
 
 fn ca_of(kubeconfig: &str) -> Result<String, String> {

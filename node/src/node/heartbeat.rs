@@ -1,265 +1,179 @@
-//! Registers the node and keeps its status in the API true: written when it changes, and every five minutes.
+//! Keeps the Node's status true: written when it changes, and every five minutes.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use health::Problem;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus, Taint};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::jiff;
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
-use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::machine::{Free, Machine};
+use super::readiness::{self, Grace};
+use super::registration::Registration;
 use super::status::{self, RuntimeView};
 use crate::abilities::{self, Abilities};
 use crate::api;
 use crate::config::AgentConfig;
 use crate::cri::Cri;
-use crate::error::AgentError;
 use crate::events::Recorder;
-use crate::self_fence;
+use crate::healthz::STARTUP;
 
 /// How often the machine is looked at, as the kubelet's `nodeStatusUpdateFrequency`.
 pub(crate) const LOOK_PERIOD: Duration = Duration::from_secs(10);
-/// How often it is looked at until it is ready for the first time.
-const FIRST_LOOK_PERIOD: Duration = Duration::from_millis(200);
+/// How often it is looked at while it is not ready, or its status cannot be written.
+const RETRY: Duration = Duration::from_secs(1);
+/// The least time between two looks, and their period while a new node becomes ready.
+const LEAST_PAUSE: Duration = Duration::from_millis(200);
+/// For how long a node counts as new.
+const NEW_FOR: Duration = Duration::from_secs(20);
 /// A status that does not change is still written this often, as the kubelet's `nodeStatusReportFrequency`.
 pub(crate) const REPORT_PERIOD: SignedDuration = SignedDuration::from_mins(5);
-/// How often registration is tried again, in the kubelet's rhythm: doubled up to the last.
-const FIRST_REGISTER_RETRY: Duration = Duration::from_millis(200);
-const LAST_REGISTER_RETRY: Duration = Duration::from_secs(7);
-
-/// Creates the Node, or adopts the one that is there; tries until the API answers. An answer that will not change is an error.
-pub(crate) async fn register(
-    client: kube::Client,
-    config: &AgentConfig,
-    machine: &Machine,
-) -> Result<Node, AgentError> {
-    let api: Api<Node> = Api::all(client);
-    let mut retry = FIRST_REGISTER_RETRY;
-    loop {
-        match try_register(&api, config, machine).await {
-            Ok(node) => return Ok(node),
-            Err(kube::Error::Api(status)) if matches!(status.code, 401 | 422) => {
-                let source = Box::new(kube::Error::Api(status));
-                return Err(AgentError::Register {
-                    name: config.node_name.clone(),
-                    source,
-                });
-            }
-            Err(error) => {
-                tracing::info!(
-                    error = api::message(&error),
-                    node = config.node_name,
-                    "the node cannot be registered yet"
-                );
-                tokio::time::sleep(retry).await;
-                retry = (retry * 2).min(LAST_REGISTER_RETRY);
-            }
-        }
-    }
-}
-
-async fn try_register(
-    api: &Api<Node>,
-    config: &AgentConfig,
-    machine: &Machine,
-) -> Result<Node, kube::Error> {
-    let labels = labels(config, machine);
-    let Some(_) = api.get_opt(&config.node_name).await? else {
-        let taint = |t: &crate::config::NodeTaint| Taint {
-            key: t.key.clone(),
-            value: (!t.value.is_empty()).then(|| t.value.clone()),
-            effect: t.effect.clone(),
-            time_added: None,
-        };
-        let taints: Vec<Taint> = config.node_taints.iter().map(taint).collect();
-        let node = Node {
-            metadata: ObjectMeta {
-                name: Some(config.node_name.clone()),
-                labels: Some(labels),
-                annotations: Some(annotations(config)),
-                ..Default::default()
-            },
-            spec: Some(NodeSpec {
-                taints: (!taints.is_empty()).then_some(taints),
-                ..Default::default()
-            }),
-            status: None,
-        };
-        return api.create(&PostParams::default(), &node).await;
-    };
-    // The labels that the agent itself determines are kept true; others are the administrator's.
-    let fence = config.self_fence.then_some("true");
-    let patch =
-        json!({"metadata": {"labels": labels, "annotations": {self_fence::ANNOTATION: fence}}});
-    api.patch(
-        &config.node_name,
-        &PatchParams::default(),
-        &Patch::Strategic(patch),
-    )
-    .await
-}
-
-fn annotations(config: &AgentConfig) -> std::collections::BTreeMap<String, String> {
-    let attach = "volumes.kubernetes.io/controller-managed-attach-detach";
-    let fence = config.self_fence.then_some(self_fence::ANNOTATION);
-    let names = [Some(attach), fence].into_iter().flatten();
-    names
-        .map(|name| (name.to_string(), "true".to_string()))
-        .collect()
-}
-
-fn labels(config: &AgentConfig, machine: &Machine) -> std::collections::BTreeMap<String, String> {
-    let own = [
-        ("kubernetes.io/hostname", config.node_name.as_str()),
-        ("kubernetes.io/os", "linux"),
-        ("kubernetes.io/arch", machine.architecture),
-        ("beta.kubernetes.io/os", "linux"),
-        ("beta.kubernetes.io/arch", machine.architecture),
-    ];
-    let own = own.into_iter().map(|(k, v)| (k.to_string(), v.to_string()));
-    config.node_labels.clone().into_iter().chain(own).collect()
-}
+/// How long the watch may take to show a write. After that it is believed: a restore brings lower versions back.
+const WATCH_DELAY: Duration = Duration::from_secs(3);
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the status true.
+#[derive(Clone)]
 pub(crate) struct Heartbeat {
     pub(crate) client: kube::Client,
     pub(crate) config: Arc<AgentConfig>,
     pub(crate) machine: Machine,
     pub(crate) cri: Cri,
     pub(crate) recorder: Recorder,
-    /// The status that the API has.
-    pub(crate) written: NodeStatus,
     /// What the runtime can do: kept true here.
     pub(crate) abilities: abilities::Current,
-    /// Woken when the API answers again: others may have called the node lost in the meantime.
-    pub(crate) back: Arc<Notify>,
+    pub(crate) registration: watch::Receiver<Registration>,
+}
+
+/// What is remembered from one look to the next.
+#[derive(Default)]
+struct Memory {
+    /// The response to the last write, which the watch may not show yet.
+    response: Option<Arc<Node>>,
+    /// What was last written, and when. The API may spell it differently, and others add to it.
+    written: Option<(NodeStatus, Instant)>,
+    runtime: RuntimeView,
+    grace: Grace,
+    write_fails: bool,
 }
 
 impl Heartbeat {
-    /// Runs until `shutdown`.
-    pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        self.recorder.node(
-            &self.config.node_name,
-            false,
-            "Starting",
-            "Starting kubelet.",
-        );
-        let mut reported = Timestamp::UNIX_EPOCH;
-        let mut ready = false;
+    /// Never returns.
+    pub(crate) async fn run(mut self) {
+        let (mut memory, started) = (Memory::default(), Instant::now());
         loop {
-            if ready {
-                self.look_back().await;
-            }
-            let now = Timestamp::now();
-            let status = self.compute(now).await;
-            let due = now.duration_since(reported) >= REPORT_PERIOD;
-            if due || !status::same(&status, &self.written) {
-                match self.write(&status).await {
-                    Ok(()) => reported = now,
-                    Err(error) if api::is_not_found(&error) => self.register_again().await,
-                    Err(error) => tracing::warn!(
-                        error = api::message(&error),
-                        "cannot write the node's status"
-                    ),
-                }
-            }
-            ready |= is_ready(&self.written);
-            let period = if ready {
-                LOOK_PERIOD
-            } else {
-                FIRST_LOOK_PERIOD
+            let problems = self.config.health.problems();
+            let node = self.registration.borrow_and_update().node();
+            let settled = match node {
+                Some(node) => self.update(node, &problems, &mut memory).await,
+                None => true,
             };
+            let period = match settled {
+                true => LOOK_PERIOD,
+                false if started.elapsed() < NEW_FOR && !memory.write_fails => LEAST_PAUSE,
+                false => RETRY,
+            };
+            sleep(LEAST_PAUSE).await;
             tokio::select! {
-                () = tokio::time::sleep(period) => {}
-                () = self.back.notified() => {}
-                () = shutdown.cancelled() => return,
+                () = sleep(period - LEAST_PAUSE) => {}
+                () = self.config.health.changed_from(&problems) => {}
+                Ok(()) = self.registration.changed() => {}
             }
         }
     }
 
-    /// Learns what others made of the node's conditions: a node that was not heard of is `Unknown` until its agent says more.
-    async fn look_back(&mut self) {
-        let api: Api<Node> = Api::all(self.client.clone());
-        match api.get(&self.config.node_name).await {
-            Ok(node) => status::take_over(&mut self.written, &node.status.unwrap_or_default()),
-            Err(error) => tracing::debug!(error = api::message(&error), "the node cannot be read"),
-        }
-    }
-
-    /// The node was deleted while its agent runs: it comes back.
-    async fn register_again(&mut self) {
-        let api: Api<Node> = Api::all(self.client.clone());
-        match try_register(&api, &self.config, &self.machine).await {
-            Ok(node) => self.written = node.status.unwrap_or_default(),
-            Err(error) => {
-                tracing::warn!(
-                    error = api::message(&error),
-                    "cannot register the node again"
-                );
-            }
-        }
-    }
-
-    async fn compute(&self, now: Timestamp) -> NodeStatus {
+    /// Whether the node is Ready, and the API knows all of its status.
+    async fn update(&self, seen: Arc<Node>, problems: &[Problem], memory: &mut Memory) -> bool {
+        let is_recent = memory
+            .written
+            .as_ref()
+            .is_some_and(|(_, at)| at.elapsed() < WATCH_DELAY);
+        let response = memory.response.take();
+        memory.response = response.filter(|response| is_recent && is_newer(response, &seen));
+        let node = memory.response.clone().unwrap_or(seen);
+        let stored = node.status.clone().unwrap_or_default();
+        self.ask_runtime(&mut memory.runtime).await;
+        let now = Timestamp::now();
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
-        let runtime = self.runtime().await;
         let free = Free::read(&self.config.data_dir);
-        status::status(
-            &self.config,
-            &self.machine,
-            &free,
-            &runtime,
-            &self.written,
-            now,
-        )
+        memory.runtime.failed_checks = readiness::causes(problems);
+        let (config, runtime) = (&self.config, &memory.runtime);
+        let status = status::status(config, &self.machine, &free, runtime, &stored, now);
+
+        let starting = problems.iter().any(|problem| problem.check == STARTUP);
+        let ready = is_ready(&status);
+        if memory.grace.covers(!ready, starting, Instant::now()) && is_ready(&stored) {
+            return false;
+        }
+        let is_written = memory.written.as_ref().is_some_and(|(written, at)| {
+            at.elapsed() < REPORT_PERIOD.unsigned_abs() && status::same(&status, written)
+        });
+        if is_written && status::is_shown(&status, &stored) {
+            return ready;
+        }
+        let outcome = self.write(&node, patch(&status, &stored)).await;
+        let failed_before = std::mem::replace(&mut memory.write_fails, outcome.is_err());
+        match outcome {
+            Ok(response) => {
+                if memory.written.is_none() {
+                    let name = &self.config.node_name;
+                    self.recorder
+                        .node(name, false, "Starting", "Starting kubelet.");
+                }
+                self.tell(&stored, &status);
+                memory.response = Some(Arc::new(response));
+                memory.written = Some((status, Instant::now()));
+                ready
+            }
+            Err(_) if failed_before => false,
+            Err(error) => {
+                let error = api::message(&error);
+                tracing::warn!(error, "failed to update the Node's status");
+                false
+            }
+        }
     }
 
-    async fn runtime(&self) -> RuntimeView {
+    /// What the runtime said last stays known while it is down.
+    async fn ask_runtime(&self, view: &mut RuntimeView) {
+        let cri = &self.cri;
         let asked = async {
-            let version = self.cri.version().await?;
-            let status = self.cri.status(false).await?;
-            let abilities = Abilities::of(&status);
-            *self.abilities.write() = abilities.clone();
-            let images = self.cri.list_images().await?;
-            Ok::<_, tonic::Status>(RuntimeView {
-                version,
-                conditions: status.status.unwrap_or_default().conditions,
-                abilities,
-                images,
-                error: None,
-            })
+            view.version = cri.version().await?;
+            let status = cri.status(false).await?;
+            view.abilities = Abilities::of(&status);
+            *self.abilities.write() = view.abilities.clone();
+            view.conditions = status.status.unwrap_or_default().conditions;
+            Ok::<_, tonic::Status>(())
         };
-        asked.await.unwrap_or_else(|e| RuntimeView {
-            error: Some(e.message().to_string()),
-            ..Default::default()
-        })
+        let error = match timeout(RUNTIME_TIMEOUT, asked).await {
+            Ok(outcome) => outcome.err().map(|status| status.message().to_owned()),
+            Err(_) => Some(format!("no response within {RUNTIME_TIMEOUT:?}")),
+        };
+        view.error = error;
+        if view.error.is_none()
+            && let Ok(Ok(images)) = timeout(RUNTIME_TIMEOUT, cri.list_images()).await
+        {
+            view.images = images;
+        }
     }
 
-    async fn write(&mut self, status: &NodeStatus) -> Result<(), kube::Error> {
-        let api: Api<Node> = Api::all(self.client.clone());
-        let body = json!({"status": patch(&self.written, status)});
-        api.patch_status(
-            &self.config.node_name,
-            &PatchParams::default(),
-            &Patch::Strategic(body),
-        )
-        .await?;
-        self.tell(status);
-        // What others add to the status is not compared.
-        self.written = status.clone();
-        Ok(())
+    async fn write(&self, node: &Node, status: Value) -> kube::Result<Node> {
+        let nodes: Api<Node> = Api::all(self.client.clone());
+        // With the uid, so that the Node of another machine is never written.
+        let body = json!({"metadata": {"uid": node.metadata.uid}, "status": status});
+        let (params, patch) = (PatchParams::default(), Patch::Strategic(body));
+        api::briefly(nodes.patch_status(&self.config.node_name, &params, &patch)).await
     }
 
     /// Events about conditions that changed, by the kubelet's names.
-    fn tell(&self, status: &NodeStatus) {
+    fn tell(&self, before: &NodeStatus, status: &NodeStatus) {
         for condition in status.conditions.iter().flatten() {
-            let old = self
-                .written
+            let old = before
                 .conditions
                 .iter()
                 .flatten()
@@ -296,20 +210,19 @@ fn is_ready(status: &NodeStatus) -> bool {
         .any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
-/// What changed, as a strategic merge patch. Addresses are merged by type, so they are replaced as a whole.
-fn patch(old: &NodeStatus, new: &NodeStatus) -> Value {
-    let value = |status: &NodeStatus| serde_json::to_value(status).unwrap_or_default();
-    let (old, new) = (value(old), value(new));
-    let mut out = serde_json::Map::new();
-    for (key, value) in new.as_object().into_iter().flatten() {
-        if key != "conditions" && old.get(key) == Some(value) {
-            continue;
-        }
-        let mut value = value.clone();
-        if let (true, Some(list)) = (key == "addresses", value.as_array_mut()) {
-            list.push(json!({"$patch": "replace"}));
-        }
-        out.insert(key.clone(), value);
+fn is_newer(node: &Node, than: &Node) -> bool {
+    let version = |node: &Node| node.metadata.resource_version.as_ref()?.parse::<u64>().ok();
+    node.metadata.uid == than.metadata.uid && version(node) > version(than)
+}
+
+/// The status as a strategic merge patch. Addresses are merged by type, so they are replaced as a whole.
+fn patch(status: &NodeStatus, stored: &NodeStatus) -> Value {
+    let mut patch = serde_json::to_value(status).unwrap_or_default();
+    if let Some(addresses) = patch["addresses"].as_array_mut() {
+        addresses.push(json!({"$patch": "replace"}));
     }
-    Value::Object(out)
+    for (name, amount) in status::extended_changes(stored) {
+        patch["allocatable"][name] = json!(amount);
+    }
+    patch
 }

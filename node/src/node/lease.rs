@@ -1,111 +1,155 @@
-//! The node's Lease: renewed every ten seconds, so that the cluster knows that the node lives without reading its status.
+//! The node's Lease, by which the cluster knows that the node lives, and the check `api-server`, by which the node knows that the
+//! cluster does. The Lease is renewed and read in turn, so that a refusal or a silence shows within 10 s.
 
-use std::sync::Arc;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use health::Check;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use k8s_openapi::jiff;
 use kube::api::{Api, PostParams};
-use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
-use crate::api;
+use super::registration::Registration;
+use crate::api::{self, Servers};
 use crate::self_fence::Contact;
 
 /// Where all nodes' Leases are.
 const NAMESPACE: &str = "kube-node-lease";
 /// How long a renewal holds, in seconds, as the kubelet's.
 pub(crate) const DURATION_SECONDS: i32 = 40;
-/// How often it is renewed: a quarter of its time.
-const RENEW_PERIOD: Duration = Duration::from_secs(10);
-/// Wait after a renewal that failed.
+/// The time between two calls. Every second one is a renewal.
+const PERIOD: Duration = Duration::from_secs(4);
+/// A call that takes longer fails the check, but goes on.
+const SLOW: Duration = Duration::from_secs(4);
+/// Wait after a call that failed.
 const RETRY: Duration = Duration::from_secs(1);
+/// A master that fails for this long is left for another: it may be cut off from the rest, or have a full disk.
+const FAIL_OVER_AFTER: Duration = Duration::from_secs(10);
 
-/// Renews the Lease until `shutdown`, and tells `contact` of each success, `back` of the first after a failure.
-pub(crate) async fn renew(
-    client: kube::Client,
-    node: Node,
-    contact: Option<Contact>,
-    back: Arc<Notify>,
-    shutdown: CancellationToken,
-) {
-    let api: Api<Lease> = Api::namespaced(client, NAMESPACE);
-    let mut held: Option<Lease> = None;
-    let mut failed = false;
-    loop {
-        let asked = Instant::now();
-        let pause = match renew_once(&api, &node, held.take()).await {
-            Ok(lease) => {
-                held = Some(lease);
-                if let Some(contact) = &contact {
-                    contact.made(asked);
+#[derive(Clone)]
+pub(crate) struct LeaseHolder {
+    pub(crate) client: kube::Client,
+    pub(crate) servers: Servers,
+    pub(crate) name: String,
+    pub(crate) registration: watch::Receiver<Registration>,
+    /// Told of each success.
+    pub(crate) contact: Option<Contact>,
+    pub(crate) check: Check,
+}
+
+impl LeaseHolder {
+    /// Never returns. Without a Node it only reads.
+    pub(crate) async fn run(mut self) {
+        let api: Api<Lease> = Api::namespaced(self.client.clone(), NAMESPACE);
+        let (mut held, mut renewed, mut failing_since) = (None, None::<Instant>, None);
+        loop {
+            let asked = Instant::now();
+            let node = self.registration.borrow_and_update().node();
+            let is_due = renewed.is_none_or(|at| at.elapsed() >= 2 * PERIOD);
+            let outcome = match node.as_deref().filter(|_| is_due) {
+                Some(node) => {
+                    let outcome = self.timed(self.renew(&api, node, held.take())).await;
+                    renewed = outcome.is_ok().then_some(asked);
+                    outcome.map(Some)
                 }
-                if std::mem::take(&mut failed) {
-                    back.notify_one();
+                None => self.timed(api.get_opt(&self.name)).await,
+            };
+            let pause = match outcome {
+                Ok(lease) => {
+                    (held, failing_since) = (lease, None);
+                    self.check.pass();
+                    if let Some((contact, at)) = self.contact.as_ref().zip(renewed) {
+                        contact.made(at);
+                    }
+                    PERIOD.saturating_sub(asked.elapsed())
                 }
-                RENEW_PERIOD
+                Err(error) => {
+                    api::report(&self.check, "the node's Lease", &error);
+                    if failing_since.get_or_insert(asked).elapsed() >= FAIL_OVER_AFTER {
+                        self.servers.fail_over(&error);
+                        failing_since = None;
+                    }
+                    self.put_off_fencing().await;
+                    RETRY
+                }
+            };
+            tokio::select! {
+                () = sleep(pause) => {}
+                Ok(()) = self.registration.changed(), if node.is_none() => {}
             }
-            Err(error) => {
-                tracing::info!(
-                    error = api::message(&error),
-                    "cannot renew the node's lease"
-                );
-                failed = true;
-                RETRY
+        }
+    }
+
+    async fn timed<T>(&self, call: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
+        let mut call = pin!(api::briefly(call));
+        if let Ok(outcome) = timeout(SLOW, &mut call).await {
+            return outcome;
+        }
+        // A known cause says more than this one.
+        if self.check.passes() {
+            let servers = self.servers.urls().join(", ");
+            self.check
+                .fail(format_args!("no response from {servers} within {SLOW:?}"));
+        }
+        call.await
+    }
+
+    async fn renew(
+        &self,
+        api: &Api<Lease>,
+        node: &Node,
+        held: Option<Lease>,
+    ) -> kube::Result<Lease> {
+        let params = PostParams::default();
+        if let Some(lease) = held {
+            match api
+                .replace(&self.name, &params, &renewed(lease, node))
+                .await
+            {
+                Err(error) if api::is_conflict(&error) || api::is_not_found(&error) => {}
+                outcome => return outcome,
             }
-        };
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = shutdown.cancelled() => return,
+        }
+        match api.get_opt(&self.name).await? {
+            Some(lease) => {
+                api.replace(&self.name, &params, &renewed(lease, node))
+                    .await
+            }
+            None => api.create(&params, &renewed(Lease::default(), node)).await,
+        }
+    }
+
+    /// Masters that refuse the Lease because they cannot write cannot give the node's pods to others either.
+    async fn put_off_fencing(&self) {
+        let Some(contact) = &self.contact else { return };
+        let (nodes, asked) = (Api::<Node>::all(self.client.clone()), Instant::now());
+        if let Ok(Ok(node)) = timeout(SLOW, nodes.get(&self.name)).await {
+            contact.read_node(&node, asked);
         }
     }
 }
 
-async fn renew_once(
-    api: &Api<Lease>,
-    node: &Node,
-    held: Option<Lease>,
-) -> Result<Lease, kube::Error> {
+/// The owner is set each time: after a restore the Node may have another uid.
+fn renewed(mut lease: Lease, node: &Node) -> Lease {
     let name = node.metadata.name.clone().unwrap_or_default();
-    let known = match held {
-        Some(lease) => Some(lease),
-        None => api.get_opt(&name).await?,
-    };
-    let Some(mut lease) = known else {
-        let owner = OwnerReference {
-            api_version: "v1".into(),
-            kind: "Node".into(),
-            name: name.clone(),
-            uid: node.metadata.uid.clone().unwrap_or_default(),
-            ..Default::default()
-        };
-        let metadata = ObjectMeta {
-            name: Some(name.clone()),
-            owner_references: Some(vec![owner]),
-            ..Default::default()
-        };
-        return api
-            .create(
-                &PostParams::default(),
-                &Lease {
-                    metadata,
-                    spec: Some(renewed(&name)),
-                },
-            )
-            .await;
-    };
-    lease.spec = Some(renewed(&name));
-    api.replace(&name, &PostParams::default(), &lease).await
-}
-
-fn renewed(name: &str) -> LeaseSpec {
-    LeaseSpec {
-        holder_identity: Some(name.into()),
+    lease.metadata.name = Some(name.clone());
+    lease.metadata.owner_references = Some(vec![OwnerReference {
+        api_version: "v1".into(),
+        kind: "Node".into(),
+        name: name.clone(),
+        uid: node.metadata.uid.clone().unwrap_or_default(),
+        ..Default::default()
+    }]);
+    lease.spec = Some(LeaseSpec {
+        holder_identity: Some(name),
         lease_duration_seconds: Some(DURATION_SECONDS),
         renew_time: Some(MicroTime(Timestamp::now())),
         ..Default::default()
-    }
+    });
+    lease
 }

@@ -1,21 +1,20 @@
-//! What the cluster says of this node, followed by one watch for all who need it.
+//! What the cluster has decided about this node, kept on disk: the pod network comes up before a master answers.
 
-use std::sync::Arc;
+use std::path::Path;
 
-use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
-use kube::runtime::{WatchStreamExt, watcher};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use serde::{Deserialize, Serialize};
 
+/// In the agent's directory.
+const FILE: &str = "node.json";
 /// The zone that a node is in.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The cluster autoscaler marks nodes with it that it is about to remove.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
 /// The part of the node's object that others decide.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct OwnNode {
     /// The node's share of pod addresses, once it has one.
     pub(crate) pod_cidr: Option<String>,
@@ -47,42 +46,31 @@ impl OwnNode {
                 && !taints.any(|t| t.key == TO_BE_DELETED),
         }
     }
-}
 
-/// Follows the node until `stop`. `seen` gets the whole object each time; whoever reads the answer is told of changes only.
-pub(crate) fn follow(
-    client: kube::Client,
-    seen: watch::Sender<Arc<Node>>,
-    stop: CancellationToken,
-) -> watch::Receiver<OwnNode> {
-    let first = seen.borrow().clone();
-    let (sender, receiver) = watch::channel(OwnNode::of(&first));
-    let api: Api<Node> = Api::all(client);
-    let name = first.metadata.name.clone().unwrap_or_default();
-    let stream = watcher::watch_object(api, &name).default_backoff();
-    tokio::spawn(async move {
-        let mut stream = std::pin::pin!(stream);
-        loop {
-            let node = tokio::select! {
-                node = stream.next() => node,
-                () = stop.cancelled() => return,
-            };
-            match node {
-                Some(Ok(Some(node))) => {
-                    seen.send_replace(Arc::new(node.clone()));
-                    sender.send_if_modified(|known| {
-                        let now = OwnNode::of(&node);
-                        let differs = *known != now;
-                        *known = now;
-                        differs
-                    });
-                }
-                Some(_) => {}
-                None => return,
-            }
+    /// The range stays until there is another one: pods have addresses from it.
+    pub(super) fn updated(&self, node: &Node) -> OwnNode {
+        let mut now = OwnNode::of(node);
+        now.pod_cidr = now.pod_cidr.or_else(|| self.pod_cidr.clone());
+        now
+    }
+
+    /// What cannot be read is as if nothing had been known.
+    pub(super) fn load(agent_dir: &Path) -> OwnNode {
+        let text = std::fs::read(agent_dir.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    /// Writes the file if it says something else. On a full disk that is left to the next call.
+    pub(super) fn save(&self, agent_dir: &Path) {
+        if OwnNode::load(agent_dir) == *self {
+            return;
         }
-    });
-    receiver
+        let text = serde_json::to_vec(self).expect("texts are JSON");
+        if let Err(error) = atomic_file::write(&agent_dir.join(FILE), text, 0o600) {
+            let error = health::describe(&error);
+            tracing::warn!(error, "failed to save the node's pod CIDR");
+        }
+    }
 }
 
 #[cfg(test)]
@@ -90,6 +78,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_range_outlasts_a_restart_and_a_node_without_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let node = |cidr: Option<&str>| -> Node {
+            serde_json::from_value(json!({"metadata": {}, "spec": {"podCIDR": cidr}})).unwrap()
+        };
+        let first = OwnNode::load(directory.path()).updated(&node(Some("10.42.1.0/24")));
+        first.save(directory.path());
+        let again = OwnNode::load(directory.path());
+        assert_eq!(again.updated(&node(None)), first);
+        let moved = again.updated(&node(Some("10.42.2.0/24")));
+        assert_eq!(moved.pod_cidr.as_deref(), Some("10.42.2.0/24"));
+    }
 
     #[test]
     fn what_others_decide_is_read() {

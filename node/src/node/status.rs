@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
 
+use super::disk::shortage;
 use super::eviction::{EvictionHard, Resource};
 use super::machine::{Free, Machine, allocatable};
 use crate::abilities::{Abilities, Handler};
@@ -33,11 +34,17 @@ pub(super) struct RuntimeView {
     pub(super) abilities: Abilities,
     /// Why it does not answer, if so.
     pub(super) error: Option<String>,
+    /// The agent's own checks that keep the node from being Ready, with their fixes.
+    pub(super) failed_checks: Vec<String>,
 }
 
 impl RuntimeView {
     /// Why the node is not ready; empty if it is.
     fn problems(&self) -> Vec<String> {
+        [self.runtime_problems(), self.failed_checks.clone()].concat()
+    }
+
+    fn runtime_problems(&self) -> Vec<String> {
         if let Some(error) = &self.error {
             return vec![format!("container runtime is down: {error}")];
         }
@@ -217,8 +224,11 @@ fn drafts(
     runtime: &RuntimeView,
 ) -> [(&'static str, Draft); 4] {
     let memory = eviction.short(Resource::Memory, free.memory);
-    let disk =
-        eviction.short(Resource::Disk, free.disk) || eviction.short(Resource::Inodes, free.inodes);
+    let disk = shortage(eviction, free);
+    let short_of_disk = format!(
+        "kubelet has disk pressure: {}",
+        disk.as_deref().unwrap_or_default()
+    );
     let processes = eviction.short(Resource::Processes, free.processes);
     let not_ready = |message: String| ("False", "KubeletNotReady".into(), message);
     let memory = pressure(
@@ -233,8 +243,8 @@ fn drafts(
         ],
     );
     let disk = pressure(
-        disk,
-        ["KubeletHasDiskPressure", "kubelet has disk pressure"],
+        disk.is_some(),
+        ["KubeletHasDiskPressure", &short_of_disk],
         ["KubeletHasNoDiskPressure", "kubelet has no disk pressure"],
     );
     let processes = pressure(
@@ -296,26 +306,48 @@ fn conditions(
         .collect()
 }
 
-/// Whether two statuses say the same, heartbeats aside.
+/// Whether two statuses say the same, times aside.
 pub(super) fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
     let quiet = |status: &NodeStatus| {
         let mut status = status.clone();
         for condition in status.conditions.iter_mut().flatten() {
             condition.last_heartbeat_time = None;
+            condition.last_transition_time = None;
         }
         status
     };
     quiet(a) == quiet(b)
 }
 
-/// Takes over the conditions that both have; `seen` also has those of others.
-pub(super) fn take_over(written: &mut NodeStatus, seen: &NodeStatus) {
-    for own in written.conditions.iter_mut().flatten() {
-        let mut all = seen.conditions.iter().flatten();
-        if let Some(condition) = all.find(|seen| seen.type_ == own.type_) {
-            own.clone_from(condition);
-        }
-    }
+/// Whether the API still shows what was written. Others mark a silent node Unknown, and a restore brings an old status back.
+pub(super) fn is_shown(own: &NodeStatus, stored: &NodeStatus) -> bool {
+    let has_condition = |own: &NodeCondition| {
+        let mut all = stored.conditions.iter().flatten();
+        all.any(|c| (&c.type_, &c.status, &c.message) == (&own.type_, &own.status, &own.message))
+    };
+    let has_address = |own: &NodeAddress| stored.addresses.iter().flatten().any(|a| a == own);
+    let identity = |status: &NodeStatus| {
+        let info = status.node_info.as_ref()?;
+        Some((info.boot_id.clone(), info.kubelet_version.clone()))
+    };
+    own.conditions.iter().flatten().all(has_condition)
+        && own.addresses.iter().flatten().all(has_address)
+        && identity(own) == identity(stored)
+        && extended_changes(stored).is_empty()
+}
+
+/// What must change in `allocatable` to make it follow the extended resources that others put into `capacity`. None: remove it.
+pub(super) fn extended_changes(stored: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
+    let (capacity, allocatable) = (stored.capacity.as_ref(), stored.allocatable.as_ref());
+    let names = capacity
+        .into_iter()
+        .chain(allocatable)
+        .flat_map(BTreeMap::keys);
+    let changes = names.filter(|name| name.contains('/')).filter_map(|name| {
+        let [wanted, shown] = [capacity, allocatable].map(|all| all?.get(name));
+        (wanted != shown).then_some((name.as_str(), wanted))
+    });
+    changes.collect()
 }
 
 #[cfg(test)]
@@ -403,27 +435,47 @@ mod tests {
         assert!(same(&second, &third) && !same(&first, &second));
         assert_eq!(ready(&third).2, 2);
     }
+
     #[test]
-    fn what_others_made_of_the_conditions_is_made_good() {
-        let mut written = build(&runtime(true), &NodeStatus::default(), 1);
-        let mut seen = written.clone();
-        let conditions = seen.conditions.as_mut().expect("conditions");
-        for condition in conditions.iter_mut() {
-            condition.status = "Unknown".into();
-        }
-        let foreign = NodeCondition {
-            type_: "NetworkUnavailable".into(),
-            ..NodeCondition::default()
+    fn what_others_made_of_the_status_is_noticed() {
+        let own = build(&runtime(true), &NodeStatus::default(), 1);
+        let shown_after = |change: fn(&mut NodeStatus)| {
+            let mut stored = own.clone();
+            change(&mut stored);
+            is_shown(&own, &stored)
         };
-        conditions.insert(0, foreign);
-        let own = written.clone();
-        take_over(&mut written, &own);
-        assert_eq!(written, own);
-        take_over(&mut written, &seen);
-        assert_eq!(
-            written.conditions.as_deref(),
-            seen.conditions.as_deref().map(|c| &c[1..])
-        );
-        assert!(!same(&build(&runtime(true), &written, 2), &written));
+        assert!(shown_after(|s| s
+            .conditions
+            .as_mut()
+            .unwrap()
+            .push(NodeCondition::default())));
+        assert!(!shown_after(
+            |s| s.conditions.as_mut().unwrap()[3].status = "Unknown".into()
+        ));
+        assert!(!shown_after(
+            |s| s.addresses.as_mut().unwrap()[0].address = "1.1.1.1".into()
+        ));
+        assert!(!shown_after(|s| s.node_info = None));
+    }
+
+    #[test]
+    fn allocatable_follows_the_extended_resources_of_capacity() {
+        let stored = serde_json::json!({
+            "capacity": {"cpu": "2", "a.io/new": "4", "a.io/same": "1", "a.io/more": "3"},
+            "allocatable": {"cpu": "1", "a.io/gone": "1", "a.io/same": "1", "a.io/more": "2"},
+        });
+        let stored: NodeStatus = serde_json::from_value(stored).unwrap();
+        let expected = serde_json::json!({"a.io/gone": null, "a.io/more": "3", "a.io/new": "4"});
+        assert_eq!(serde_json::json!(extended_changes(&stored)), expected);
+    }
+
+    #[test]
+    fn a_failed_check_is_the_message_of_ready() {
+        let mut view = runtime(true);
+        view.failed_checks = vec!["dns: down. Fix: mend it".into()];
+        let status = build(&view, &NodeStatus::default(), 1);
+        let ready = &status.conditions.unwrap()[3];
+        assert_eq!(ready.status, "False");
+        assert_eq!(ready.message.as_deref(), Some("dns: down. Fix: mend it"));
     }
 }

@@ -13,13 +13,31 @@ use crate::connections;
 use crate::dns::{self, DnsConfig};
 use crate::network::{self, NetworkConfig, Protocol};
 use crate::proxy::{self, Health, HostPort, ProxyConfig, Surroundings};
-use crate::shared::Shared;
+use crate::shared::HostPorts;
 
 /// Wait after the pod network could not be set up.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What the network needs of the agent. None of it waits for a master or for the container runtime.
+pub(super) struct Network {
+    pub(super) config: Arc<AgentConfig>,
+    pub(super) client: kube::Client,
+    pub(super) cri: crate::cri::Cri,
+    pub(super) own_node: watch::Receiver<crate::node::OwnNode>,
+    pub(super) recorder: crate::events::Recorder,
+    pub(super) services: Arc<network::ServiceCache>,
+    pub(super) host_ports: Arc<HostPorts>,
+    pub(super) host_ports_now: watch::Receiver<Vec<HostPort>>,
+}
+
+pub(super) fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
+    let own_runtime = network.config.container_runtime_endpoint.is_none();
+    serve_services(tasks, &network, network.host_ports_now.clone(), stop);
+    tasks.spawn(follow(network, own_runtime, stop.clone()));
+}
 
 /// Sets up the pod network as soon as the node has its share of addresses, and again when that changes.
-pub(super) async fn follow(shared: Arc<Shared>, own_runtime: bool, stop: CancellationToken) {
+async fn follow(shared: Network, own_runtime: bool, stop: CancellationToken) {
     let (client, config) = (shared.client.clone(), &shared.config);
     let routes = network::follow_nodes(client, config.node_name.clone(), stop.clone());
     tokio::spawn(async move {
@@ -92,9 +110,9 @@ async fn configure_network(
 }
 
 /// Starts the service proxy and the cluster DNS.
-pub(super) fn serve_services(
+fn serve_services(
     tasks: &TaskTracker,
-    shared: &Arc<Shared>,
+    shared: &Network,
     host_ports: watch::Receiver<Vec<HostPort>>,
     stop: &CancellationToken,
 ) {

@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
@@ -20,7 +20,7 @@ pub(super) type Route<S> = (&'static str, MethodRouter<S>);
 /// What only tells. It is open to everybody on the read-only port.
 pub(super) fn readable() -> Vec<Route<Context>> {
     vec![
-        ("/healthz", get(|| async { "ok" })),
+        ("/healthz", get(healthz)),
         ("/pods", get(pods::wanted)),
         ("/pods/", get(pods::wanted)),
         ("/stats/summary", get(stats::summary)),
@@ -29,6 +29,10 @@ pub(super) fn readable() -> Vec<Route<Context>> {
         ("/metrics/cadvisor", get(metrics::cadvisor)),
         ("/metrics/probes", get(metrics::probes)),
     ]
+}
+
+async fn healthz(State(context): State<Context>, uri: Uri) -> (StatusCode, String) {
+    crate::healthz::respond(&context.shared.config.health, &uri)
 }
 
 /// What reaches into pods, or tells more than everybody may know.
@@ -103,7 +107,7 @@ where
 /// The routes of cAdvisor's port.
 pub(super) fn cadvisor() -> Router<Context> {
     read_only(vec![
-        ("/healthz", get(|| async { "ok" })),
+        ("/healthz", get(healthz)),
         ("/metrics", get(metrics::cadvisor)),
     ])
 }

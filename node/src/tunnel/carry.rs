@@ -28,9 +28,9 @@ const REFUSED_STREAMS: u32 = 24;
 /// How long a connection to a pod may take: the master waits a little longer, and is told.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// A silent tunnel is probed this often, so that a dead master is noticed,
-const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// and is given up when a probe stays unanswered for this long.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that the master may send ahead on one stream.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// The same on all streams together, so that some which are not read stop no others.

@@ -9,6 +9,7 @@ use k8s_openapi::jiff;
 use kube::api::{Api, PostParams};
 use parking_lot::Mutex;
 
+use crate::clock::Moment;
 use crate::pod::spec;
 
 /// How long a token is valid unless the pod asks for another time, in seconds.
@@ -26,6 +27,8 @@ struct Token {
     text: String,
     expires: Timestamp,
     refresh_at: Timestamp,
+    /// After a step of the clock the two times say nothing.
+    issued: Moment,
 }
 
 /// Tokens that pods hold now.
@@ -81,7 +84,8 @@ impl Tokens {
         let key = (spec::uid(pod).to_string(), audience, seconds);
         let now = Timestamp::now();
         let held = self.held.lock().get(&key).cloned();
-        if let Some(token) = held.as_ref().filter(|t| now < t.refresh_at) {
+        let is_fresh = |t: &&Token| now < t.refresh_at && !t.issued.clock_has_stepped();
+        if let Some(token) = held.as_ref().filter(is_fresh) {
             return Ok((token.clone(), token.refresh_at));
         }
         match self.request(pod, &key.1, seconds, now).await {
@@ -130,14 +134,16 @@ impl Tokens {
             .create_token_request(&account, &PostParams::default(), &request)
             .await?;
         let status = answer.status.unwrap_or_default();
-        let expires = status.expiration_timestamp.map_or(now, |t| t.0);
-        let lifetime = expires.duration_since(now);
+        // Not from the time of expiry: that is by the master's clock, which may differ from ours.
+        let granted = answer.spec.and_then(|spec| spec.expiration_seconds);
+        let lifetime = SignedDuration::from_secs(granted.unwrap_or(seconds));
         // Renewed after four fifths of its time.
         let age = (lifetime * 4 / 5).min(MAX_AGE);
         Ok(Token {
             text: status.token.unwrap_or_default(),
-            expires,
+            expires: now.checked_add(lifetime).unwrap_or(Timestamp::MAX),
             refresh_at: now + age,
+            issued: Moment::now(),
         })
     }
 }

@@ -74,7 +74,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "control-plane/controllers/src/certificates/approval.rs",
-        &["Approved"],
+        &["Approved", "Denied"],
         "a decision, for good",
     ),
     (

@@ -17,6 +17,8 @@ use crate::plugin::{Admission, Attributes, ObjectReader, Operation};
 use crate::references::{MIRROR_ANNOTATION, is_mirror};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// The public key of the machine that a Node belongs to.
+const NODE_KEY: &str = "xebec.io/node-key";
 /// Labels of Kubernetes' own that a node may give itself.
 const OWN_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
@@ -367,6 +369,11 @@ fn check_node(attributes: &Attributes, node: &str) -> Refusal {
             forbidden.join(", ")
         )),
         Operation::Update => {
+            let [had, has] = [old, new].map(|n| n.text(&["metadata", "annotations", NODE_KEY]));
+            if !had.is_empty() && had != has {
+                tracing::warn!(node, "refused a second machine with the name of this Node");
+                return Err(format!("the Node {quoted} belongs to another machine"));
+            }
             let config = &new["spec"]["configSource"];
             if !config.is_null() && *config != old["spec"]["configSource"] {
                 return Err(format!(

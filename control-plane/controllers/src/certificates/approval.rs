@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use api_client::{Client, Informer, ObjectKey};
+use api_client::{Change, Client, Informer, ObjectKey};
 use async_trait::async_trait;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
@@ -18,11 +19,14 @@ use k8s_openapi::api::certificates::v1::{
 };
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use parking_lot::Mutex;
 
+use super::node_names::{Decision, Requester, Reservations, proven_key};
 use super::request::{Asked, check, is_self, node_name, read};
 use super::{KUBELET_CLIENT, KUBELET_SERVING, has_condition, is_issued};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
+use crate::support::Meta;
 
 const SELF_NODE: (&str, &str) = (
     "selfnodeclient",
@@ -33,6 +37,10 @@ const NODE: (&str, &str) = (
     "Auto approving kubelet client certificate after SubjectAccessReview.",
 );
 const SERVING: &str = "Auto approving kubelet serving certificate for the node's own addresses.";
+/// The group of all bootstrap tokens.
+const BOOTSTRAPPERS: &str = "system:bootstrappers";
+/// How often a request for a reserved name is looked at.
+const RESERVED_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) fn start_client(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     start(context, queue, KUBELET_CLIENT)
@@ -45,11 +53,21 @@ pub(crate) fn start_serving(context: &Context, queue: &Queue) -> Arc<dyn Control
 fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Controller> {
     let requests = context.informer::<CertificateSigningRequest>();
     enqueue_on_change(&requests, queue);
+    let nodes = context.informer::<Node>();
+    let names = Arc::new(Mutex::new(Reservations::default()));
+    let reserved = names.clone();
+    nodes.on_change(move |change| {
+        if let Change::Deleted(node) = change {
+            reserved.lock().release(node.name());
+        }
+    });
     Arc::new(Approval {
         context: context.clone(),
         signer,
         requests,
-        nodes: context.informer(),
+        nodes,
+        names,
+        queue: queue.clone(),
     })
 }
 
@@ -59,6 +77,8 @@ struct Approval {
     signer: &'static str,
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<Node>,
+    names: Arc<Mutex<Reservations>>,
+    queue: Queue,
 }
 
 #[async_trait]
@@ -97,7 +117,7 @@ impl Controller for Approval {
         };
         for (subresource, message) in candidates {
             if may(&self.context.client, &request, subresource).await? {
-                return self.approve(&request, message).await;
+                return self.client(&request, &asked, message).await;
             }
         }
         Err(Error::NotReady(format!(
@@ -108,6 +128,47 @@ impl Controller for Approval {
 }
 
 impl Approval {
+    /// Approves, unless a token or an old certificate is used for the name of another machine.
+    async fn client(
+        &self,
+        request: &CertificateSigningRequest,
+        asked: &Asked,
+        message: &str,
+    ) -> Outcome {
+        let requester = Requester {
+            key: proven_key(request),
+            renews: is_self(request, asked),
+        };
+        let mut groups = request.spec.groups.iter().flatten();
+        if !requester.renews && !groups.any(|group| group == BOOTSTRAPPERS) {
+            return self.approve(request, message).await;
+        }
+        let name = node_name(asked).unwrap_or_default();
+        let node = self.nodes.get(&ObjectKey::new("", name));
+        let now = Instant::now();
+        let decision = self
+            .names
+            .lock()
+            .decide(name, node.as_deref(), requester, now);
+        match decision {
+            Decision::Approve => self.approve(request, message).await,
+            Decision::Wait => {
+                self.queue.add_after(ObjectKey::of(request), RESERVED_RETRY);
+                Ok(())
+            }
+            Decision::Deny => {
+                let message = format!(
+                    "the Node {name:?} belongs to another machine; if that machine is gone or was reinstalled, free the \
+                     name with `kubectl delete node {name}`"
+                );
+                let (csr, user) = (request.name(), request.spec.username.as_deref());
+                tracing::warn!(csr, user, "denied a node's certificate request: {message}");
+                self.decide(request, "Denied", "NodeNameInUse", &message)
+                    .await
+            }
+        }
+    }
+
     async fn serving(&self, request: &CertificateSigningRequest, asked: &Asked) -> Outcome {
         if !is_self(request, asked) {
             return Ok(());
@@ -124,6 +185,17 @@ impl Approval {
     }
 
     async fn approve(&self, request: &CertificateSigningRequest, message: &str) -> Outcome {
+        self.decide(request, "Approved", "AutoApproved", message)
+            .await
+    }
+
+    async fn decide(
+        &self,
+        request: &CertificateSigningRequest,
+        decision: &str,
+        reason: &str,
+        message: &str,
+    ) -> Outcome {
         let mut request = request.clone();
         let now = Some(Time(self.context.now()));
         request
@@ -132,9 +204,9 @@ impl Approval {
             .conditions
             .get_or_insert_default()
             .push(CertificateSigningRequestCondition {
-                type_: "Approved".into(),
+                type_: decision.into(),
                 status: "True".into(),
-                reason: Some("AutoApproved".into()),
+                reason: Some(reason.into()),
                 message: Some(message.into()),
                 last_update_time: now.clone(),
                 last_transition_time: now,

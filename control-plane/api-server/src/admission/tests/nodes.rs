@@ -117,3 +117,28 @@ async fn a_node_makes_no_pod_that_opens_other_objects() {
         .await;
     assert!(refused.is_err_and(|e| e.ends_with("unknown volume type for volume  \"v\"")));
 }
+
+#[tokio::test]
+async fn a_node_names_its_machine_once() {
+    let mut cluster = Cluster::new();
+    cluster.user = UserInfo {
+        name: "system:node:n".into(),
+        groups: vec!["system:nodes".into()],
+        ..UserInfo::default()
+    };
+    let node = |key: Option<&str>| {
+        let annotations = key.map(|key| json!({"xebec.io/node-key": key}));
+        json!({"metadata": {"name": "n", "annotations": annotations}})
+    };
+    for resource in ["nodes", "nodes/status"] {
+        for (old, new, admitted) in [
+            (None, Some("a"), true),
+            (Some("a"), Some("a"), true),
+            (Some("a"), Some("b"), false),
+            (Some("a"), None, false),
+        ] {
+            let written = cluster.write(resource, node(new), Some(node(old))).await;
+            assert_eq!(written.is_ok(), admitted, "{old:?} {new:?}: {written:?}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Which machine may get a client certificate for a node's name (docs/adr/0065-a-node-is-one-machine.md).
+//!
+//! A Node names the public key of its machine, and an agent signs its certificate requests with that key. Kubelets and agents
+//! before 0.3 have none: their names are protected while their Nodes are Ready, which is kubeadm's rule.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::support::Meta;
+
+/// On Nodes and requests: the machine's Ed25519 public key, in hexadecimal digits.
+const KEY: &str = "xebec.io/node-key";
+/// On requests: that key's signature of `spec.request`.
+const SIGNATURE: &str = "xebec.io/node-key-signature";
+/// How long a name is reserved for a machine that got a certificate and has not registered yet.
+const RESERVED_FOR: Duration = Duration::from_secs(60);
+
+/// Who asks for a name.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Requester<'a> {
+    /// The key that it has proven to hold.
+    pub(super) key: Option<&'a str>,
+    /// Whether it asks with a certificate for that name.
+    pub(super) renews: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Approve,
+    /// Another machine is about to register: ask again.
+    Wait,
+    Deny,
+}
+
+/// The key that signed the request. A signature that does not verify is none.
+pub(super) fn proven_key(request: &CertificateSigningRequest) -> Option<&str> {
+    let key = request.annotation(KEY)?;
+    let signature = hex::decode(request.annotation(SIGNATURE)?).ok()?;
+    let verifier = UnparsedPublicKey::new(&ED25519, hex::decode(key).ok()?);
+    let verified = verifier.verify(&request.spec.request.0, &signature);
+    verified.is_ok().then_some(key)
+}
+
+/// The names that were given out lately, so that of two machines that ask at once only one gets a certificate.
+#[derive(Default)]
+pub(super) struct Reservations(HashMap<String, (Option<String>, Instant)>);
+
+impl Reservations {
+    pub(super) fn decide(
+        &mut self,
+        name: &str,
+        node: Option<&Node>,
+        requester: Requester<'_>,
+        now: Instant,
+    ) -> Decision {
+        self.0.retain(|_, (_, until)| now < *until);
+        match (node.and_then(|node| node.annotation(KEY)), requester.key) {
+            (Some(owner), Some(key)) if owner == key => return Decision::Approve,
+            (Some(_), Some(_)) => return Decision::Deny,
+            // An agent that was taken back to 0.2 renews without its key.
+            _ if requester.renews => return Decision::Approve,
+            (Some(_), None) => return Decision::Deny,
+            (None, _) if node.is_some_and(is_ready) => return Decision::Deny,
+            (None, _) => {}
+        }
+        let key = requester.key.map(str::to_owned);
+        if self.0.get(name).is_some_and(|(holder, _)| *holder != key) {
+            return Decision::Wait;
+        }
+        self.0.insert(name.to_owned(), (key, now + RESERVED_FOR));
+        Decision::Approve
+    }
+
+    /// The Node was deleted.
+    pub(super) fn release(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+}
+
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
+    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+    use serde_json::json;
+
+    use super::Decision::{Approve, Deny, Wait};
+    use super::*;
+
+    fn node(key: Option<&str>, ready: &str) -> Node {
+        let annotations = key.map(|key| json!({KEY: key}));
+        let node = json!({"metadata": {"annotations": annotations},
+            "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        serde_json::from_value(node).expect("a node")
+    }
+
+    #[test]
+    fn a_name_goes_to_the_machine_that_has_it() {
+        // The Node's key and Ready condition; the requester's key, and whether it renews.
+        let table = [
+            (Some("a"), "True", Some("a"), false, Approve),
+            (Some("a"), "Unknown", Some("b"), false, Deny),
+            (Some("a"), "Unknown", None, false, Deny),
+            (Some("a"), "True", Some("b"), true, Deny),
+            (Some("a"), "True", None, true, Approve),
+            (None, "True", Some("b"), false, Deny),
+            (None, "True", None, false, Deny),
+            (None, "True", None, true, Approve),
+            (None, "True", Some("a"), true, Approve),
+            (None, "Unknown", None, false, Approve),
+        ];
+        for (owner, ready, key, renews, expected) in table {
+            let (node, requester) = (node(owner, ready), Requester { key, renews });
+            let found = Reservations::default().decide("n", Some(&node), requester, Instant::now());
+            assert_eq!(found, expected, "{owner:?} {ready} {requester:?}");
+        }
+    }
+
+    #[test]
+    fn of_two_machines_that_ask_at_once_one_waits() {
+        let (mut names, now) = (Reservations::default(), Instant::now());
+        let by = |key| Requester {
+            key: Some(key),
+            renews: false,
+        };
+        assert_eq!(names.decide("n", None, by("a"), now), Approve);
+        assert_eq!(names.decide("n", None, by("b"), now), Wait);
+        assert_eq!(names.decide("n", None, by("a"), now), Approve);
+        assert_eq!(names.decide("m", None, by("b"), now), Approve);
+        let later = now + RESERVED_FOR;
+        assert_eq!(names.decide("n", None, by("b"), later), Approve);
+        names.release("n");
+        assert_eq!(names.decide("n", None, by("c"), later), Approve);
+    }
+
+    #[test]
+    fn a_signature_holds_for_its_own_request_only() {
+        let pair = Ed25519KeyPair::generate().expect("a key");
+        let key = hex::encode(pair.public_key());
+        let mut request = CertificateSigningRequest::default();
+        request.spec.request.0 = b"first".to_vec();
+        let signature = hex::encode(pair.sign(b"first"));
+        let annotations = [(KEY.into(), key.clone()), (SIGNATURE.into(), signature)];
+        request.metadata.annotations = Some(annotations.into());
+        assert_eq!(proven_key(&request), Some(key.as_str()));
+        request.spec.request.0 = b"second".to_vec();
+        assert_eq!(proven_key(&request), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! Opens a TLS connection to whichever API server answers. Never through a proxy: masters are part of the cluster's own network.
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::servers::{Server, Servers};
+use crate::config::{Identity, Pem};
+use crate::error::AgentError;
+use crate::tls;
+
+/// How long one server may take to accept a connection, TLS included.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this time the next server is tried beside those that have not answered yet.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(super) struct Connector {
+    pub(super) servers: Servers,
+    pub(super) ca: Pem,
+    pub(super) identity: Identity,
+}
+
+impl Connector {
+    pub(super) fn tls(&self) -> Result<TlsConnector, AgentError> {
+        let config = tls::client_config(&self.ca, &self.identity)?;
+        Ok(TlsConnector::from(Arc::new(config)))
+    }
+
+    async fn connect(self) -> io::Result<ApiStream> {
+        let tls = &self.tls().map_err(io::Error::other)?;
+        let (index, stream) =
+            first_answer(self.servers.in_turn(), |server| open(tls, server)).await?;
+        self.servers.connected(index, &stream.1);
+        Ok(stream)
+    }
+}
+
+/// The error names every server with its own cause.
+async fn first_answer<T, F: Future<Output = io::Result<T>>>(
+    servers: Vec<(usize, Server)>,
+    open: impl Fn(Server) -> F,
+) -> io::Result<(usize, T)> {
+    let (mut servers, mut attempts) = (servers.into_iter(), FuturesUnordered::new());
+    let mut errors = Vec::new();
+    loop {
+        if let Some((index, server)) = servers.next() {
+            let (url, opening) = (server.url(), timeout(CONNECT_TIMEOUT, open(server)));
+            attempts.push(async move { (index, url, opening.await) });
+        }
+        match timeout(HEAD_START, attempts.next()).await {
+            Ok(Some((index, _, Ok(Ok(stream))))) => return Ok((index, stream)),
+            Ok(Some((_, url, Ok(Err(error))))) => errors.push(format!("{url}: {error}")),
+            Ok(Some((_, url, Err(_)))) => errors.push(format!("{url}: connection timed out")),
+            Ok(None) => break,
+            Err(_) => {}
+        }
+    }
+    errors.sort();
+    Err(io::Error::other(errors.join("; ")))
+}
+
+async fn open(tls: &TlsConnector, server: Server) -> io::Result<ApiStream> {
+    let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
+    let tcp = TcpStream::connect((server.host.as_str(), server.port)).await?;
+    tcp.set_nodelay(true)?;
+    let socket = tcp.into_std()?;
+    let stream = tls.connect(name, TcpStream::from_std(socket.try_clone()?)?);
+    Ok(ApiStream(TokioIo::new(stream.await?), Arc::new(socket)))
+}
+
+impl tower::Service<http::Uri> for Connector {
+    type Response = ApiStream;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<ApiStream>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: http::Uri) -> Self::Future {
+        Box::pin(self.clone().connect())
+    }
+}
+
+/// A TLS stream that tells hyper whether HTTP/2 was agreed, and a second handle of its socket by which others can close it.
+pub(super) struct ApiStream(TokioIo<TlsStream<TcpStream>>, Arc<std::net::TcpStream>);
+
+impl Connection for ApiStream {
+    fn connected(&self) -> Connected {
+        let (_, session) = self.0.inner().get_ref();
+        match session.alpn_protocol() {
+            Some(b"h2") => Connected::new().negotiated_h2(),
+            _ => Connected::new(),
+        }
+    }
+}
+
+impl hyper::rt::Read for ApiStream {
+    fn poll_read(
+        self: std::pin::Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: hyper::rt::ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        std::pin::Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
+    }
+}
+
+impl hyper::rt::Write for ApiStream {
+    fn poll_write(
+        self: std::pin::Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        std::pin::Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
+    }
+
+    fn poll_flush(self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        std::pin::Pin::new(&mut self.get_mut().0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        std::pin::Pin::new(&mut self.get_mut().0).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn try_all(hosts: &[&str]) -> (io::Result<usize>, u64) {
+        let urls: Vec<String> = hosts.iter().map(|h| format!("https://{h}:1")).collect();
+        let open = |server: Server| async move {
+            match server.host.as_str() {
+                "silent" => std::future::pending().await,
+                "foreign" => Err(io::Error::other("unknown issuer")),
+                _ => Ok(()),
+            }
+        };
+        let started = tokio::time::Instant::now();
+        let outcome = first_answer(Servers::parse(&urls).unwrap().in_turn(), open).await;
+        (
+            outcome.map(|(index, ())| index),
+            started.elapsed().as_secs(),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_server_costs_a_second_and_a_foreign_one_nothing() {
+        let (index, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
+        assert_eq!((index.unwrap(), seconds), (3, 2));
+        let (error, seconds) = try_all(&["silent", "foreign"]).await;
+        let both = "https://foreign:1: unknown issuer; https://silent:1: connection timed out";
+        assert_eq!((error.unwrap_err().to_string(), seconds), (both.into(), 5));
+    }
+}

@@ -1,0 +1,139 @@
+//! Gets the node a client certificate by its token: the first one, and another when the one that it has is of no use any more.
+
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use health::Check;
+use kube::{Client, Config};
+
+use super::request::{self, Purpose, Subject};
+use super::{EnrollError, Enrolled, trust};
+use crate::api::{self, Servers};
+use crate::healthz::startup_check;
+use crate::tasks::Tasks;
+
+pub(super) const RETRY: Duration = Duration::from_secs(3);
+/// A connection that is silent for this long is given up.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Enrolled {
+    /// Says whether the node has a certificate that the cluster accepts.
+    pub(super) fn check(&self) -> Check {
+        let fix = "check --server, --token and this machine's clock";
+        self.config.health.check("certificates", fix)
+    }
+
+    /// Waits for a master, the network, the right time or room on the disk; gives up when the cluster says no.
+    pub(super) async fn join_first(&self) -> Result<(), EnrollError> {
+        let (server, check) = (&self.config.server, self.check());
+        startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
+        loop {
+            match self.join(server).await {
+                Err(error) if error.is_transient() => check.fail(error),
+                outcome => return outcome.inspect(|()| check.pass()),
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Nothing on the disk is replaced before the cluster has given a certificate.
+    async fn join(&self, server: &str) -> Result<(), EnrollError> {
+        let token = self.config.token.as_ref().ok_or(EnrollError::NoToken)?;
+        let ca = trust::cluster_ca(server, &token.ca_hash).await?;
+        let client = token_client(server, &ca, &token.bootstrap)?;
+        let pair =
+            request::certificate(&client, &Subject::of(&self.config, Purpose::Client)).await?;
+        let held = self.files.ca_hashes().unwrap_or_default();
+        if !held.contains(&token.ca_hash) {
+            self.files.write_ca(&ca)?;
+        }
+        self.ensure_serving()?;
+        self.files.write_client(&pair)?;
+        tracing::info!(node = self.config.node_name, server, "joined the cluster");
+        Ok(())
+    }
+
+    /// Looks for the reason whenever no master serves this node. Never returns.
+    pub(crate) async fn keep_joined(self, client: Client, servers: Servers, tasks: Tasks) {
+        let health = &self.config.health;
+        loop {
+            let problems = health.problems();
+            if !problems.iter().any(|problem| problem.check == api::CHECK) {
+                self.check().pass();
+                health.changed_from(&problems).await;
+                continue;
+            }
+            if let Err(error) = super::settings::fetch(&client).await
+                && let Err(taken) = self.recover(&servers, &error).await
+            {
+                return tasks.end(Err(taken.into())).await;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Mends what a new certificate can mend after a request has failed so, and reports the rest.
+    pub(super) async fn recover(
+        &self,
+        servers: &Servers,
+        error: &kube::Error,
+    ) -> Result<(), crate::NameTaken> {
+        let outcome = match api::code(error) {
+            None => self.rejoin(servers, false).await,
+            Some(401) => self.rejoin(servers, true).await,
+            Some(_) => Ok(()),
+        };
+        self.check().record(&outcome);
+        match outcome {
+            Err(EnrollError::NameTaken(taken)) => Err(taken),
+            _ => Ok(()),
+        }
+    }
+
+    async fn rejoin(&self, servers: &Servers, unauthorized: bool) -> Result<(), EnrollError> {
+        let urls = servers.urls();
+        let answers = join_all(urls.iter().map(|url| trust::ca_hashes(url))).await;
+        let answers = urls.iter().zip(answers);
+        let answers: Vec<_> = answers
+            .filter_map(|(url, found)| Some((url, found.ok()?)))
+            .collect();
+        let with_ca = |hashes: &[[u8; 32]]| {
+            let mut answers = answers.iter();
+            answers.find(|(_, found)| found.iter().any(|hash| hashes.contains(hash)))
+        };
+        let of_token = self.config.token.as_ref().map(|token| token.ca_hash);
+        let of_token = with_ca(of_token.as_slice());
+        match (with_ca(&self.files.ca_hashes()?), answers.first()) {
+            (Some(_), _) if unauthorized => {
+                // One that is good by this clock is kept: the master's clock is wrong, and it would issue a worse one.
+                if self.files.has_usable_client(SystemTime::now())? {
+                    return Ok(());
+                }
+                if !self.files.restore_client(SystemTime::now())? {
+                    self.join(of_token.ok_or(EnrollError::Expired)?.0).await?;
+                }
+            }
+            (None, Some((server, found))) => {
+                let changed = || EnrollError::CaChanged {
+                    server: (*server).clone(),
+                    found: trust::hex_list(found),
+                };
+                self.join(of_token.ok_or_else(changed)?.0).await?;
+            }
+            (Some(_), _) | (None, None) => return Ok(()),
+        }
+        servers.reconnect();
+        Ok(())
+    }
+}
+
+/// A client of the API that trusts this CA alone.
+fn token_client(server: &str, ca: &str, token: &str) -> Result<Client, EnrollError> {
+    let bad = |e: &dyn std::fmt::Display| EnrollError::Certificate(e.to_string());
+    let url = server.parse().map_err(|e: http::uri::InvalidUri| bad(&e))?;
+    let mut config = Config::new(url);
+    config.root_cert = Some(vec![trust::pem_der(ca.as_bytes()).map_err(|e| bad(&e))?]);
+    config.auth_info.token = Some(token.to_owned().into());
+    config.read_timeout = Some(READ_TIMEOUT);
+    Client::try_from(config).map_err(|e| bad(&e))
+}

@@ -1,0 +1,77 @@
+//! Which failing checks make a node NotReady, and after how long. Pure.
+
+use std::time::{Duration, Instant};
+
+use health::Problem;
+
+use crate::healthz::STARTUP;
+
+/// Without these, pods do not run or are not reached. `proxy` stands for `proxy-…` as well.
+const NEEDED: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
+/// NotReady takes all the node's pods out of their Services, so what is mended within this time is not reported.
+const GRACE: Duration = Duration::from_secs(5);
+/// The same for the start of an agent whose pods kept running.
+const STARTUP_GRACE: Duration = Duration::from_secs(20);
+
+/// The problems that keep the node from being Ready, each with its cause and fix.
+pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
+    let counts = |check: &str| {
+        let mut rests = NEEDED.iter().filter_map(|name| check.strip_prefix(name));
+        check == STARTUP || rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
+    };
+    let counted = problems.iter().filter(|problem| counts(&problem.check));
+    counted.map(Problem::to_string).collect()
+}
+
+/// Holds a change from Ready to NotReady back.
+#[derive(Debug, Default)]
+pub(super) struct Grace {
+    failing_since: Option<Instant>,
+}
+
+impl Grace {
+    /// Whether a Node that is Ready stays so for now.
+    pub(super) fn covers(&mut self, failing: bool, starting: bool, now: Instant) -> bool {
+        if !failing {
+            self.failing_since = None;
+            return false;
+        }
+        let grace = if starting { STARTUP_GRACE } else { GRACE };
+        now < *self.failing_since.get_or_insert(now) + grace
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_pods_need_counts() {
+        let problem = |check: &str| Problem {
+            check: check.into(),
+            cause: "broken".into(),
+            fix: "mend it".into(),
+        };
+        let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
+        assert_eq!(
+            causes(&checks.map(problem)),
+            [
+                "dns: broken. Fix: mend it",
+                "proxy-task: broken. Fix: mend it"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_short_failure_is_covered_and_a_lasting_one_is_not() {
+        let (mut grace, start) = (Grace::default(), Instant::now());
+        let mut at = |second, failing, starting| {
+            grace.covers(failing, starting, start + Duration::from_secs(second))
+        };
+        assert!(at(0, true, false) && at(4, true, false));
+        assert!(!at(5, false, false));
+        assert!(at(6, true, false), "a new failure has its own time");
+        assert!(!at(11, true, false));
+        assert!(at(11, true, true));
+    }
+}

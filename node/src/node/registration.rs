@@ -1,0 +1,430 @@
+//! Registers the node, and follows what becomes of its Node: deleted, lost by a restore, or taken by another machine.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use health::Check;
+use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Client, ResourceExt};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::key::{self, NameTaken, NodeKey};
+use super::own::OwnNode;
+use crate::api::{self, WatchBackoff};
+use crate::config::{AgentConfig, NodeTaint};
+use crate::enroll::settings;
+use crate::error::AgentError;
+use crate::self_fence;
+use crate::tasks::Tasks;
+
+const RETRY: Duration = Duration::from_secs(1);
+/// The Node is read this often even if its watch says nothing.
+const RESYNC_PERIOD: Duration = Duration::from_secs(30);
+/// In the cluster's settings: another value after each restore or reset.
+const CLUSTER_ID: &str = "store-cluster-id";
+/// Just after a restore the settings may still be those of the snapshot. A Node that is missing for longer was deleted.
+const DELETED_AFTER: Duration = Duration::from_secs(60);
+
+/// Whether this machine is a node of the cluster.
+#[derive(Debug, Clone)]
+pub(crate) enum Registration {
+    /// Not yet in this run of the agent.
+    Pending,
+    Registered(Arc<Node>),
+    /// By an administrator. As with a kubelet, only a restart registers again.
+    Deleted,
+}
+
+impl Registration {
+    pub(crate) fn node(&self) -> Option<Arc<Node>> {
+        match self {
+            Self::Registered(node) => Some(node.clone()),
+            Self::Pending | Self::Deleted => None,
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Create,
+    Adopt,
+    StayAway,
+    Refuse,
+}
+
+/// `restored`: whether the cluster was restored since the Node was last seen.
+fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored: bool) -> Step {
+    match (node.map(NodeKey::of), state) {
+        (None, Registration::Pending) => Step::Create,
+        (None, _) if restored => Step::Create,
+        (None, _) | (Some(None), Registration::Deleted) => Step::StayAway,
+        (Some(Some(owner)), _) if Some(owner) != key => Step::Refuse,
+        (Some(_), _) => Step::Adopt,
+    }
+}
+
+/// Tells a Node that a restore lost from one that was deleted.
+#[derive(Debug, Default)]
+struct Restores {
+    /// The cluster id under which the Node was last seen. Masters before 0.3 name none.
+    seen_under: Option<String>,
+    missing_since: Option<Instant>,
+    /// No later restore brings it back.
+    deleted: bool,
+}
+
+impl Restores {
+    fn present(&mut self, cluster_id: Option<String>) {
+        *self = Self {
+            seen_under: cluster_id.or(self.seen_under.take()),
+            ..Self::default()
+        };
+    }
+
+    /// Whether a restore is the reason why the Node is missing.
+    fn explain_absence(&mut self, cluster_id: Option<&str>, now: Instant) -> bool {
+        if cluster_id.is_some() && cluster_id != self.seen_under.as_deref() {
+            return !self.deleted;
+        }
+        self.deleted |= now >= *self.missing_since.get_or_insert(now) + DELETED_AFTER;
+        false
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Api(#[from] kube::Error),
+    #[error(transparent)]
+    Key(#[from] std::io::Error),
+    #[error(transparent)]
+    NameTaken(#[from] NameTaken),
+    #[error("the Node was deleted, and this machine is no node of the cluster any more")]
+    Deleted,
+}
+
+pub(crate) struct Registrar {
+    client: Client,
+    config: Arc<AgentConfig>,
+    architecture: &'static str,
+    /// A master goes on when its name is taken: its API is needed to free the name.
+    waits_for_name: bool,
+    check: Check,
+    public_key: OnceLock<String>,
+    restores: Mutex<Restores>,
+    /// The uid of the Node whose labels were set in this run.
+    labelled: Mutex<Option<String>>,
+    pub(crate) state: watch::Sender<Registration>,
+    /// The Node as it was last seen; only its name before that.
+    pub(crate) seen: watch::Sender<Arc<Node>>,
+    pub(crate) own: watch::Sender<OwnNode>,
+}
+
+impl Registrar {
+    pub(crate) fn new(
+        client: Client,
+        config: Arc<AgentConfig>,
+        architecture: &'static str,
+        waits_for_name: bool,
+    ) -> Self {
+        let mut unseen = Node::default();
+        unseen.metadata.name = Some(config.node_name.clone());
+        let fix = "see `xebec status` on a master, and the agent's other checks";
+        Self {
+            client,
+            architecture,
+            waits_for_name,
+            check: config.health.check("node", fix),
+            public_key: OnceLock::new(),
+            restores: Mutex::default(),
+            labelled: Mutex::default(),
+            state: watch::Sender::new(Registration::Pending),
+            seen: watch::Sender::new(Arc::new(unseen)),
+            own: watch::Sender::new(OwnNode::load(&config.data_dir)),
+            config,
+        }
+    }
+
+    fn nodes(&self) -> Api<Node> {
+        Api::all(self.client.clone())
+    }
+
+    /// Returns once the node is registered.
+    pub(crate) async fn registered(&self) {
+        let mut state = self.state.subscribe();
+        // The sender lives in `self`.
+        let _ = state.wait_for(|state| state.node().is_some()).await;
+    }
+
+    /// Never returns; ends the agent's run when it may not be this node, or when its Node is a new one.
+    pub(crate) async fn run(self: Arc<Self>, tasks: Tasks) {
+        let name = &self.config.node_name;
+        let changes = watcher::watch_object(self.nodes(), name).backoff(WatchBackoff::default());
+        let changes = changes.filter(|change| std::future::ready(change.is_ok()));
+        let changes =
+            futures::stream::select(changes.map(drop), settings::watch(&self.client).map(drop));
+        let mut changes = pin!(changes.ready_chunks(64));
+        let mut first_uid = self.seen.borrow().uid();
+        loop {
+            let is_pending = first_uid.is_none();
+            let pause = match self.reconcile().await {
+                Err(Error::NameTaken(taken)) if !(is_pending && self.waits_for_name) => {
+                    return tasks.end(Err(taken.into())).await;
+                }
+                Err(Error::Api(source)) if api::code(&source) == Some(422) && is_pending => {
+                    let (name, source) = (name.clone(), Box::new(source));
+                    return tasks.end(Err(AgentError::Register { name, source })).await;
+                }
+                outcome => self.report(outcome),
+            };
+            // Its CSINode, and what drivers have put on it, are made again as at any start.
+            let uid = self.state.borrow().node().and_then(|node| node.uid());
+            if uid.is_some_and(|uid| *first_uid.get_or_insert_with(|| uid.clone()) != uid) {
+                tracing::info!("the Node has a new uid: restarting the agent");
+                return tasks.end(Ok(())).await;
+            }
+            let _ = tokio::time::timeout(pause, changes.next()).await;
+        }
+    }
+
+    /// How long until the next attempt.
+    fn report(&self, outcome: Result<(), Error>) -> Duration {
+        match outcome {
+            Ok(()) => self.check.pass(),
+            Err(error @ Error::Deleted) => {
+                let fix =
+                    "restart the agent to register again, or remove it with `xebec uninstall`";
+                self.check.fail_with_fix(error, fix);
+            }
+            Err(Error::NameTaken(taken)) => {
+                let fix = "this master runs no pods until the name is free";
+                self.check.fail_with_fix(taken, fix);
+            }
+            // The check `api-server` tells of these.
+            Err(Error::Api(error)) if matches!(api::code(&error), None | Some(401 | 409)) => {
+                return RETRY;
+            }
+            Err(error) => {
+                let cause = match &error {
+                    Error::Api(error) => api::message(error),
+                    other => other.to_string(),
+                };
+                self.check.fail(format_args!("cannot register: {cause}"));
+                return RETRY;
+            }
+        }
+        RESYNC_PERIOD
+    }
+
+    async fn reconcile(&self) -> Result<(), Error> {
+        let name = &self.config.node_name;
+        let mut cluster_id = self.cluster_id().await?;
+        let found = api::briefly(self.nodes().get_opt(name)).await?;
+        let mut restored = false;
+        if found.is_none() {
+            // The restore may lie between the two reads.
+            cluster_id = self.cluster_id().await?;
+            restored = self
+                .restores
+                .lock()
+                .explain_absence(cluster_id.as_deref(), Instant::now());
+        }
+        let (key, state) = (self.public_key(), self.state.borrow().clone());
+        let public = key.as_ref().ok().copied();
+        let (node, described) = match (decide(&state, found.as_ref(), public, restored), found) {
+            (Step::StayAway, _) => {
+                self.state.send_replace(Registration::Deleted);
+                return Err(Error::Deleted);
+            }
+            (Step::Refuse, _) => {
+                self.tell_master(key?).await;
+                return Err(NameTaken(name.clone()).into());
+            }
+            (Step::Adopt, Some(node)) => match self.describe(&node, public).await {
+                Ok(described) => (described.unwrap_or(node), Ok(())),
+                // Another machine may have been faster.
+                Err(error) if matches!(api::code(&error), None | Some(404 | 409)) => {
+                    return Err(error.into());
+                }
+                // A cluster that takes no writes still has its nodes.
+                Err(error) => (node, Err(error)),
+            },
+            (Step::Create | Step::Adopt, _) => (self.create(public).await?, Ok(())),
+        };
+        self.restores.lock().present(cluster_id);
+        self.publish(node);
+        described?;
+        key?;
+        Ok(())
+    }
+
+    fn public_key(&self) -> std::io::Result<&str> {
+        if let Some(key) = self.public_key.get() {
+            return Ok(key);
+        }
+        let key = NodeKey::open(&self.config.data_dir)?.public();
+        Ok(self.public_key.get_or_init(|| key))
+    }
+
+    async fn cluster_id(&self) -> kube::Result<Option<String>> {
+        match settings::fetch(&self.client).await {
+            Ok(settings) => Ok(settings.data.unwrap_or_default().remove(CLUSTER_ID)),
+            Err(error) if matches!(api::code(&error), Some(403 | 404)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn publish(&self, node: Node) {
+        let own = self.own.borrow().updated(&node);
+        own.save(&self.config.data_dir);
+        self.own
+            .send_if_modified(|known| std::mem::replace(known, own.clone()) != own);
+        let node = Arc::new(node);
+        if self.state.borrow().node().as_ref() != Some(&node) {
+            self.seen.send_replace(node.clone());
+            self.state.send_replace(Registration::Registered(node));
+        }
+    }
+
+    async fn create(&self, key: Option<&str>) -> kube::Result<Node> {
+        let taint = |t: &NodeTaint| Taint {
+            key: t.key.clone(),
+            value: (!t.value.is_empty()).then(|| t.value.clone()),
+            effect: t.effect.clone(),
+            time_added: None,
+        };
+        let taints: Vec<Taint> = self.config.node_taints.iter().map(taint).collect();
+        let attach = "volumes.kubernetes.io/controller-managed-attach-detach";
+        let annotations = self.annotations(key).into_iter();
+        let annotations = annotations.chain([(attach, Some("true"))]);
+        let annotations =
+            annotations.filter_map(|(name, value)| Some((name.into(), value?.into())));
+        let node = Node {
+            metadata: ObjectMeta {
+                name: Some(self.config.node_name.clone()),
+                labels: Some(self.labels()),
+                annotations: Some(annotations.collect()),
+                ..Default::default()
+            },
+            spec: Some(NodeSpec {
+                taints: (!taints.is_empty()).then_some(taints),
+                ..Default::default()
+            }),
+            status: None,
+        };
+        let node = api::briefly(self.nodes().create(&PostParams::default(), &node)).await?;
+        tracing::info!(node = self.config.node_name, "registered the node");
+        Ok(node)
+    }
+
+    /// Brings the agent's annotations up to date, and once in a run its labels. None if nothing had to be written.
+    async fn describe(&self, node: &Node, key: Option<&str>) -> kube::Result<Option<Node>> {
+        let (mut labels, mut annotations) = (self.labels(), self.annotations(key));
+        let is_labelled = *self.labelled.lock() == node.uid();
+        labels.retain(|name, value| !is_labelled && node.labels().get(name) != Some(value));
+        annotations
+            .retain(|name, value| node.annotations().get(*name).map(String::as_str) != *value);
+        let mut described = None;
+        if !labels.is_empty() || !annotations.is_empty() {
+            // With the version, so that of two machines only one gets a Node that names no key.
+            let metadata = json!({"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations});
+            let (patch, params) = (json!({"metadata": metadata}), PatchParams::default());
+            let (nodes, patch) = (self.nodes(), Patch::Merge(patch));
+            described = Some(api::briefly(nodes.patch(&node.name_any(), &params, &patch)).await?);
+        }
+        *self.labelled.lock() = node.uid();
+        Ok(described)
+    }
+
+    /// Claims the Node in a dry run, whose refusal the master logs.
+    async fn tell_master(&self, key: &str) {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {key::ANNOTATION: key}}}));
+        let (nodes, params) = (self.nodes(), PatchParams::default().dry_run());
+        let _ = api::briefly(nodes.patch(&self.config.node_name, &params, &patch)).await;
+    }
+
+    /// None: the annotation must not be there.
+    fn annotations<'a>(&self, key: Option<&'a str>) -> BTreeMap<&'static str, Option<&'a str>> {
+        let fence = self.config.self_fence.then_some("true");
+        BTreeMap::from([(self_fence::ANNOTATION, fence), (key::ANNOTATION, key)])
+    }
+
+    fn labels(&self) -> BTreeMap<String, String> {
+        let own = [
+            ("kubernetes.io/hostname", self.config.node_name.as_str()),
+            ("kubernetes.io/os", "linux"),
+            ("kubernetes.io/arch", self.architecture),
+            ("beta.kubernetes.io/os", "linux"),
+            ("beta.kubernetes.io/arch", self.architecture),
+        ];
+        let own = own.into_iter().map(|(k, v)| (k.to_string(), v.to_string()));
+        let given = self.config.node_labels.clone();
+        given.into_iter().chain(own).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Registration::{Deleted, Pending};
+    use super::Step::{Adopt, Create, Refuse, StayAway};
+    use super::*;
+
+    #[test]
+    fn a_restore_is_told_from_a_deletion() {
+        // The cluster id at some seconds after the Node went missing; whether the last of them means a restore.
+        let check = |reads: &[(u64, Option<&str>)], expected: bool| {
+            let (mut restores, start) = (Restores::default(), Instant::now());
+            restores.present(Some("a".into()));
+            restores.present(None);
+            let mut restored = false;
+            for (second, id) in reads {
+                restored = restores.explain_absence(*id, start + Duration::from_secs(*second));
+            }
+            assert_eq!(restored, expected, "{reads:?}");
+        };
+        check(&[(0, Some("a"))], false);
+        check(&[(0, None)], false);
+        check(&[(0, Some("b"))], true);
+        check(&[(0, Some("a")), (1, None), (600, Some("b"))], true);
+        check(&[(0, Some("a")), (60, Some("a")), (600, Some("b"))], false);
+    }
+
+    #[test]
+    fn what_becomes_of_a_node() {
+        let registered = || Registration::Registered(Arc::default());
+        let node = |owner: Option<&str>| -> Node {
+            let annotations = owner.map(|owner| json!({key::ANNOTATION: owner}));
+            serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
+        };
+        let (ours, other, of_0_2) = (node(Some("a")), node(Some("b")), node(None));
+        let table = [
+            (Pending, None, false, Create),
+            (Pending, Some(&ours), false, Adopt),
+            (Pending, Some(&of_0_2), false, Adopt),
+            (Pending, Some(&other), false, Refuse),
+            (registered(), None, false, StayAway),
+            (registered(), None, true, Create),
+            (registered(), Some(&of_0_2), true, Adopt),
+            (registered(), Some(&other), true, Refuse),
+            (Deleted, None, false, StayAway),
+            (Deleted, None, true, Create),
+            (Deleted, Some(&ours), true, Adopt),
+            (Deleted, Some(&of_0_2), false, StayAway),
+            (Deleted, Some(&other), false, Refuse),
+        ];
+        for (row, (state, node, restored, expected)) in table.into_iter().enumerate() {
+            assert_eq!(decide(&state, node, Some("a"), restored), expected, "{row}");
+        }
+        // Without room for a key on the disk.
+        assert_eq!(decide(&Pending, Some(&of_0_2), None, false), Adopt);
+        assert_eq!(decide(&Pending, Some(&ours), None, false), Refuse);
+    }
+}

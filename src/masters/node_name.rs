@@ -1,0 +1,40 @@
+//! Refuses a master that would join with the name of another machine's Node, before it is given the cluster's keys.
+
+use api_machinery::{Reason, Status};
+use http::HeaderMap;
+use k8s_openapi::api::core::v1::Node;
+use raft_store::{KeyRange, RangeRequest, Store};
+
+/// Holds the node key of a joining master that runs a node. Not in the body: masters of 0.2 refuse unknown fields.
+pub const HEADER: &str = "xebec-node-key";
+
+pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(), Status> {
+    let Some(key) = headers.get(HEADER) else {
+        return Ok(());
+    };
+    let request = RangeRequest {
+        range: KeyRange::single(bytes::Bytes::from(format!("/registry/minions/{name}"))),
+        ..RangeRequest::default()
+    };
+    let found = store.range(request).await;
+    let found = found.map_err(|error| Status::service_unavailable(error.to_string()))?;
+    let Some(stored) = found.kvs.first() else {
+        return Ok(());
+    };
+    let node: Node = serde_json::from_slice(&stored.value).map_err(Status::internal_error)?;
+    let taken = match node::NodeKey::of(&node) {
+        Some(owner) => key != owner,
+        None => is_ready(&node),
+    };
+    if !taken {
+        return Ok(());
+    }
+    let message = node::NameTaken(name.to_owned()).to_string();
+    tracing::warn!(name, "refused a master: {message}");
+    Err(Status::new(409, Reason::Conflict, message))
+}
+
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
+    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
+}
