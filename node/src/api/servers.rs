@@ -105,6 +105,12 @@ impl Servers {
         self.list.read().iter().map(Server::url).collect()
     }
 
+    /// The one that is in use, or is tried first.
+    pub(crate) fn current_url(&self) -> String {
+        let list = self.list.read();
+        list[self.current.load(Ordering::Relaxed) % list.len()].url()
+    }
+
     pub(super) fn connected(&self, index: usize, socket: &Arc<TcpStream>) {
         self.current.store(index, Ordering::Relaxed);
         let mut sockets = self.sockets.lock();

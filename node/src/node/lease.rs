@@ -92,9 +92,9 @@ impl LeaseHolder {
         }
         // A known cause says more than this one.
         if self.check.passes() {
-            let servers = self.servers.urls().join(", ");
+            let server = self.servers.current_url();
             self.check
-                .fail(format_args!("no response from {servers} within {SLOW:?}"));
+                .fail(format_args!("no response from {server} within {SLOW:?}"));
         }
         call.await
     }

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
+use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
 /// What a busy machine may take for one step.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -196,5 +196,45 @@ fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
             )
         })?;
     }
+    Ok(())
+}
+
+/// Without a container runtime: the Node is registered all the same, and says what is missing.
+#[test]
+fn a_node_that_a_restore_lost_registers_again() -> Result<()> {
+    let mut cluster = Cluster::start()?;
+    let data_dir = cluster.master.data_dir().to_owned();
+    let (snapshot, store) = (data_dir.join("before"), data_dir.join("server/store"));
+    let mut save = cluster.master.host.command(binary()?);
+    save.args(["snapshot", "save"]).arg(&snapshot);
+    run(save.arg("--data-dir").arg(&data_dir), "")?.ok()?;
+
+    let absent = format!(
+        "--container-runtime-endpoint=unix://{}/absent",
+        data_dir.display()
+    );
+    let flags = [cluster.join.as_slice(), &[absent]].concat();
+    let _agent = Machine::start(cluster.network.host(11)?, "agent", NAME, &flags)?;
+    let says_why = |kubectl: &Kubectl| {
+        eventually("the Node says why it is not ready", TIMEOUT, || {
+            let node = kubectl.run(&format!("get node {NAME} -o json"))?;
+            contains(&node, "waiting for the container runtime. Fix: ")?;
+            let lease = format!(
+                "get lease -n kube-node-lease {NAME} -o jsonpath={{.metadata.ownerReferences[0].uid}}"
+            );
+            let owner = kubectl.run(&lease)?;
+            contains(&node, &format!("\"uid\": \"{owner}\""))?;
+            Ok(owner)
+        })
+    };
+    let uid = says_why(&cluster.kubectl)?;
+
+    cluster.master.kill()?;
+    std::fs::remove_dir_all(&store)?;
+    let mut restore = Command::new(binary()?);
+    restore.args(["snapshot", "restore"]).arg(&snapshot);
+    run(restore.arg("--data-dir").arg(&store), "")?.ok()?;
+    cluster.master.spawn()?;
+    ensure!(says_why(&cluster.kubectl)? != uid);
     Ok(())
 }
