@@ -101,6 +101,10 @@ impl Allocations {
         self.retry(&mut state);
     }
 
+    pub(crate) fn is_complete(&self) -> bool {
+        self.state.lock().complete
+    }
+
     /// Gives the pod what it asks for now, if that fits; answers what it has, and why that is not all.
     pub(crate) fn settle(&self, pod: &Arc<Pod>) -> (Allocation, Option<Waiting>) {
         let uid = spec::uid(pod);
@@ -327,9 +331,8 @@ fn read(directory: &Path) -> Option<Allocation> {
 
 fn write(directory: &Path, allocation: &Allocation) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    let new = directory.join(format!(".{FILE_NAME}.new"));
-    std::fs::write(&new, serde_json::to_vec(allocation)?)?;
-    std::fs::rename(&new, directory.join(FILE_NAME))
+    let (path, text) = (directory.join(FILE_NAME), serde_json::to_vec(allocation)?);
+    Ok(atomic_file::write(&path, text, 0o644)?)
 }
 
 #[cfg(test)]

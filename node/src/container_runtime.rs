@@ -1,5 +1,6 @@
 //! The container runtime as the rest of the agent sees it: started or connected to, and asked what it is.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use health::Health;
@@ -9,34 +10,53 @@ use tokio_util::task::TaskTracker;
 
 use crate::cgroups::Driver;
 use crate::config::AgentConfig;
-use crate::containerd::{Containerd, ContainerdConfig};
-use crate::cri::Cri;
+use crate::containerd::{Containerd, PROBE_PERIOD, PROBE_TIMEOUT};
+use crate::cri::{Cri, Hold};
 use crate::error::AgentError;
 use crate::images::{self, ImagesConfig};
-use crate::log_rotation;
 use crate::network::prepare_namespaces;
+use crate::{address_leases, log_rotation};
+
+/// How often a runtime that has not responded yet is asked.
+const READY_PERIOD: Duration = Duration::from_millis(100);
 
 /// The container runtime: somebody else's, or our own.
 pub(crate) struct Runtime {
     pub(crate) cri: Cri,
-    own: Option<ContainerdConfig>,
+    own: Option<(Arc<Containerd>, ImagesConfig)>,
     health: Health,
 }
 
 impl Runtime {
     /// Starts nothing yet.
     pub(crate) fn new(config: &AgentConfig) -> Result<Runtime, AgentError> {
-        let socket = config.data_dir.join("containerd/containerd.sock");
-        let own = ContainerdConfig {
-            agent_dir: config.data_dir.clone(),
-            sandbox_image: images::PAUSE_IMAGE.to_string(),
+        match &config.container_runtime_endpoint {
+            None => Runtime::own(&config.data_dir, &config.health),
+            Some(endpoint) => Ok(Runtime {
+                cri: Cri::new(endpoint),
+                own: None,
+                health: config.health.clone(),
+            }),
+        }
+    }
+
+    /// A containerd that the agent runs itself, below `agent_dir`.
+    pub(crate) fn own(agent_dir: &std::path::Path, health: &Health) -> Result<Runtime, AgentError> {
+        let containerd = Containerd::new(agent_dir, health).map_err(|e| AgentError::Runtime {
+            endpoint: "containerd".into(),
+            message: e.to_string(),
+        })?;
+        let images = ImagesConfig {
+            agent_dir: agent_dir.to_owned(),
+            containerd: containerd.socket().to_owned(),
         };
-        let (cri, own) = match &config.container_runtime_endpoint {
-            Some(endpoint) => (Cri::new(endpoint), None),
-            None => (Cri::new(&socket.to_string_lossy()), Some(own)),
-        };
-        let health = config.health.clone();
-        Ok(Runtime { cri, own, health })
+        let cri = containerd.cri().clone();
+        cri.gate().hold(Hold::Images);
+        Ok(Runtime {
+            cri,
+            own: Some((Arc::new(containerd), images)),
+            health: health.clone(),
+        })
     }
 
     /// Whether the agent runs containerd itself.
@@ -49,36 +69,64 @@ impl Runtime {
         if let Err(error) = prepare_namespaces() {
             tracing::warn!(error, "pods may not end after `ip netns add`");
         }
-        tasks.spawn(log_rotation::run(self.cri.clone(), stop.clone()));
-        if let Some(own) = self.own.clone() {
-            let (check, stop) = (self.health.check("runtime", "see the log"), stop.clone());
-            tasks.spawn(check.supervise(stop.clone(), move || run(own.clone(), stop.clone())));
-        }
+        self.spawn(tasks, stop, "log-rotation", log_rotation::run);
+        let Some((containerd, images)) = self.own.clone() else {
+            let fix = "start the runtime that --container-runtime-endpoint names";
+            let check = self.health.check("runtime", fix);
+            self.spawn(tasks, stop, "cri-probe", move |cri| {
+                probe(cri, check.clone())
+            });
+            return;
+        };
+        self.spawn(tasks, stop, "containerd-supervisor", move |_| {
+            let containerd = containerd.clone();
+            async move { containerd.run().await }
+        });
+        let agent_dir = images.agent_dir.clone();
+        self.spawn(tasks, stop, "address-leases", move |cri| {
+            address_leases::reconcile(agent_dir.clone(), cri)
+        });
+        let fix = "check that the disk has room, and that containerd's ctr is installed";
+        let check = self.health.check("runtime-images", fix);
+        self.spawn(tasks, stop, "image-import", move |cri| {
+            images::watch(images.clone(), cri, check.clone())
+        });
     }
 
-    /// Waits until the runtime responds.
+    /// Runs a task until `stop`, and again should it end.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
+        name: &'static str,
+        task: impl Fn(Cri) -> F + Send + 'static,
+    ) {
+        let check = self.health.check(name, "see the agent's log");
+        let cri = self.cri.clone();
+        tasks.spawn(check.keep_running(stop.clone(), move || task(cri.clone())));
+    }
+
+    /// Waits until the runtime responds, however long that takes. The check `runtime` says why it does not.
     pub(crate) async fn ready(&self) -> VersionResponse {
         loop {
             if let Ok(version) = self.cri.version().await {
                 return version;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(READY_PERIOD).await;
         }
     }
 }
 
-async fn run(own: ContainerdConfig, stop: CancellationToken) -> Result<(), String> {
-    let containerd = Containerd::start(&own).await.map_err(|e| e.to_string())?;
-    let images = ImagesConfig {
-        agent_dir: own.agent_dir,
-        containerd: containerd.address(),
+/// Probes a runtime that the agent cannot restart.
+async fn probe(cri: Cri, check: health::Check) {
+    let probe = || {
+        let cri = cri.clone();
+        async move {
+            let response = cri.version().await.map(drop);
+            response.map_err(|e| format!("the runtime does not respond: {}", e.message()))
+        }
     };
-    let outcome = match images::import_pause(&images).await {
-        Ok(()) => images::watch(images, stop).await,
-        Err(error) => Err(error),
-    };
-    containerd.detach().await;
-    outcome.map_err(|e| e.to_string())
+    check.probe(PROBE_PERIOD, PROBE_TIMEOUT, probe).await;
 }
 
 /// Who makes cgroups, as the runtime says; containerd before 2.0 says it in its own configuration only.

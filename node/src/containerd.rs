@@ -2,40 +2,41 @@
 //!
 //! It is here so that `xebec server` needs nothing set up beforehand but the installed packages. containerd and its
 //! shims outlive this process on purpose: a new start attaches to a living containerd, and containers keep running.
-//! It must not know pods, images or the Kubernetes API.
+//! It must not know pods or the Kubernetes API.
 
+mod api;
 mod config;
+mod ctr;
 mod dir_watch;
+mod fingerprint;
 mod log_file;
 mod process;
 #[cfg(test)]
 mod real_tests;
+mod recovery;
+mod reserve;
+mod state_dir;
 mod supervisor;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+pub(crate) use api::{Api, Snapshot};
 pub use config::find_program;
-pub(crate) use config::{cni_bin_dir, has_overlayfs};
+pub(crate) use config::{SHIM, cni_bin_dir, has_overlayfs, snapshotter};
+pub(crate) use ctr::ctr;
 pub(crate) use dir_watch::DirWatch;
-pub(crate) use process::Process;
-use tokio_util::sync::CancellationToken;
+use health::{Check, Health};
+pub(crate) use process::{Process, same_file};
+pub(crate) use state_dir::remove_state;
+pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};
 
-/// What the supervisor needs to know; everything else follows from the machine.
-#[derive(Debug, Clone)]
-pub struct ContainerdConfig {
-    /// `DATA_DIR/agent`. containerd keeps its root, state and socket in `containerd/` below it.
-    pub agent_dir: PathBuf,
-    /// The image that holds a pod's namespaces, such as [`crate::images::PAUSE_IMAGE`].
-    pub sandbox_image: String,
-}
+use crate::cri::{Cri, Hold};
 
 /// Why containerd could not be started or kept running.
 #[derive(Debug, thiserror::Error)]
-pub enum ContainerdError {
-    /// A program is not installed; the text names the package and the command that installs it.
-    #[error("{program} is not installed: install it with `apt-get install {package}`")]
+pub(crate) enum ContainerdError {
+    #[error("{program} is not installed")]
     NotInstalled {
-        /// The program looked for.
         program: &'static str,
         /// The Debian and Ubuntu package that has it.
         package: &'static str,
@@ -45,74 +46,93 @@ pub enum ContainerdError {
         "data directory path is too long for containerd's sockets: {path} has {length} bytes, at most {limit} are possible"
     )]
     PathTooLong {
-        /// The socket's path.
         path: String,
-        /// Its length in bytes.
         length: usize,
-        /// The greatest length in bytes.
         limit: usize,
     },
-    /// A file or directory could not be written.
     #[error("{action} {path}: {source}")]
     File {
         /// What was tried, as a verb.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
         #[source]
         source: std::io::Error,
     },
-    /// The program did not start at all.
-    #[error("cannot start containerd: {0}")]
-    Spawn(#[source] std::io::Error),
-    /// containerd ended, or did not answer in time.
-    #[error("containerd did not become ready: {reason}; its log is {log}")]
-    NotReady {
-        /// What was seen, with the log's last error line.
-        reason: String,
-        /// The log's path.
-        log: PathBuf,
-    },
+    /// With the fatal error from its log, if it wrote one.
+    #[error("containerd exited{}", .0.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
+    Exited(Option<String>),
+    #[error("containerd is outdated, and is not restarted while its disk is full")]
+    NoRoomToRestart,
+    /// The text is `ctr`'s own.
+    #[error("{0}")]
+    Ctr(String),
 }
 
-/// A running containerd. Dropping it stops the supervision, never containerd.
-#[derive(Debug)]
-pub struct Containerd {
+impl ContainerdError {
+    fn file(
+        action: &'static str,
+        path: &Path,
+    ) -> impl FnOnce(std::io::Error) -> ContainerdError + use<> {
+        let path = path.to_owned();
+        move |source| ContainerdError::File {
+            action,
+            path,
+            source,
+        }
+    }
+
+    /// What an operator can do when containerd does not start with this error.
+    fn fix(&self, log: &Path) -> String {
+        match self {
+            ContainerdError::NotInstalled { package, .. } => {
+                format!("install the package {package}")
+            }
+            _ => format!(
+                "the agent starts it again; if this lasts, check that the disk has room, and read {}",
+                log.display()
+            ),
+        }
+    }
+}
+
+/// The agent's containerd, which [`Containerd::run`] keeps running.
+pub(crate) struct Containerd {
     paths: config::Paths,
-    stop: CancellationToken,
-    task: tokio::task::JoinHandle<()>,
+    cri: Cri,
+    reserve: reserve::Reserve,
+    /// Whether it responds.
+    check: Check,
+    /// Whether it has loaded its containers.
+    load_check: Check,
+    /// Whether it can be replaced when it is outdated.
+    update_check: Check,
 }
 
 impl Containerd {
-    /// Attaches to our living containerd, or starts one and waits until its socket answers.
-    ///
-    /// From then on a containerd that ends is started again, with a growing delay.
-    pub async fn start(config: &ContainerdConfig) -> Result<Containerd, ContainerdError> {
-        supervisor::start(config).await
+    /// Starts nothing. `agent_dir` is `DATA_DIR/agent`, and exists.
+    pub(crate) fn new(agent_dir: &Path, health: &Health) -> Result<Containerd, ContainerdError> {
+        let paths = config::Paths::new(agent_dir)?;
+        let cri = Cri::new(&paths.socket.to_string_lossy());
+        cri.gate().hold(Hold::Containers);
+        Ok(Containerd {
+            cri,
+            reserve: reserve::Reserve(paths.root.with_file_name("reserve")),
+            paths,
+            check: health.check("runtime", "see containerd's log"),
+            load_check: health.check("runtime-containers", "free some space on that disk"),
+            update_check: health.check(
+                "containerd-update",
+                "install containerd's package again, or free some space; the former containerd keeps running",
+            ),
+        })
     }
 
-    /// The CRI endpoint, `unix:///…/containerd.sock`.
-    pub fn endpoint(&self) -> String {
-        format!("unix://{}", self.paths.socket.display())
+    pub(crate) fn cri(&self) -> &Cri {
+        &self.cri
     }
 
     /// The socket's path, as `ctr --address` wants it.
-    pub fn address(&self) -> PathBuf {
-        self.paths.socket.clone()
-    }
-
-    /// Ends the supervision and leaves containerd and all containers running, as a restart of the agent wants it.
-    pub async fn detach(self) {
-        self.stop.cancel();
-        let _ = self.task.await;
-    }
-
-    /// Stops containerd itself. The shims, and so the containers, keep running.
-    #[cfg(test)]
-    pub(crate) async fn stop(self) {
-        let socket = self.paths.socket.clone();
-        self.detach().await;
-        process::terminate(&socket).await;
+    pub(crate) fn socket(&self) -> &Path {
+        &self.paths.socket
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! It is the only way to containers. It must not know pods of the API.
 
+mod gate;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
 use crate::metrics::Timed;
+pub(crate) use gate::{Gate, Hold};
 
 /// The largest answer accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
 const MAX_MESSAGE_BYTES: usize = 40 << 20;
@@ -31,6 +34,7 @@ pub(crate) type Result<T> = std::result::Result<T, Status>;
 #[derive(Clone)]
 pub(crate) struct Cri {
     channel: Channel,
+    gate: Gate,
     runtime: RuntimeServiceClient<Timed<Channel>>,
     images: ImageServiceClient<Timed<Channel>>,
 }
@@ -62,7 +66,12 @@ impl Cri {
             images: ImageServiceClient::new(Timed::runtime(channel.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             channel,
+            gate: Gate::default(),
         }
+    }
+
+    pub(crate) fn gate(&self) -> &Gate {
+        &self.gate
     }
 
     /// The transport, for services of the runtime beside CRI.
@@ -106,6 +115,7 @@ impl Cri {
         config: cri::PodSandboxConfig,
         runtime_handler: String,
     ) -> Result<String> {
+        let _creating = self.gate.pass_sandbox().await?;
         let message = cri::RunPodSandboxRequest {
             config: Some(config),
             runtime_handler,
@@ -222,6 +232,7 @@ impl Cri {
         &self,
         message: cri::CreateContainerRequest,
     ) -> Result<String> {
+        self.gate.pass().await?;
         let answer = self
             .runtime
             .clone()

@@ -73,9 +73,19 @@ impl Pods {
         self.news.subscribe()
     }
 
-    /// Whether there is any pod to look after.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.handles.lock().is_empty()
+    /// Ends and removes what the runtime has of a pod without a worker, once the API's pods are known.
+    pub(crate) fn clear_away(
+        &self,
+        labels: &HashMap<String, String>,
+        annotations: &HashMap<String, String>,
+    ) {
+        let is_known = self.shared.allocations.is_complete();
+        let Some((uid, pod)) = orphan(labels, annotations).filter(|_| is_known) else {
+            return;
+        };
+        let (pod, gone) = (Arc::new(pod), true);
+        let start = || self.start(uid.clone(), Desired { pod, gone }, None);
+        self.handles.lock().entry(uid.clone()).or_insert_with(start);
     }
 
     /// The pods as they are known now.

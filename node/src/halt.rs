@@ -69,6 +69,7 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
             volumes::take_back(&path).map_err(io::Error::other)?;
         }
     }
+    crate::containerd::remove_state(&agent)?;
     for folder in [&agent, &data_dir.canonicalize()?] {
         volumes::release(folder).map_err(io::Error::other)?;
     }

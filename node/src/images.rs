@@ -6,14 +6,16 @@
 
 mod archive;
 mod importer;
+mod layers;
 mod pause;
 mod record;
 mod watcher;
 
 use std::path::{Path, PathBuf};
 
-pub use importer::Imported;
-use tokio_util::sync::CancellationToken;
+pub(crate) use watcher::watch;
+
+use crate::containerd::ContainerdError;
 
 /// The name of the pause image that travels inside the binary. The tag changes whenever its bytes do.
 pub const PAUSE_IMAGE: &str = "localhost/xebec/pause:1";
@@ -23,10 +25,10 @@ pub(crate) const NAMESPACE: &str = "k8s.io";
 
 /// Where images come from and go to.
 #[derive(Debug, Clone)]
-pub struct ImagesConfig {
+pub(crate) struct ImagesConfig {
     /// `DATA_DIR/agent`: archives are read from `images/` below it.
     pub agent_dir: PathBuf,
-    /// containerd's socket, from [`crate::containerd::Containerd::address`].
+    /// containerd's socket, from [`crate::containerd::Containerd::socket`].
     pub containerd: PathBuf,
 }
 
@@ -39,22 +41,25 @@ impl ImagesConfig {
         // Beside containerd's content, so that wiping the one also wipes the memory of the other.
         self.agent_dir.join("containerd/root/xebec-imported.json")
     }
+
+    fn synced_layers(&self) -> PathBuf {
+        self.agent_dir
+            .join("containerd/root/xebec-synced-layers.json")
+    }
 }
 
 /// Why an image could not be imported.
 #[derive(Debug, thiserror::Error)]
-pub enum ImageError {
-    /// `ctr` is missing although containerd is there.
-    #[error("ctr is not installed: install it with `apt-get install containerd`")]
-    NotInstalled,
-    /// `ctr` refused; the text is its own.
-    #[error("cannot import {what}: {reason}")]
+pub(crate) enum ImageError {
+    #[error("cannot import {what}: {source}")]
     Import {
         /// The archive or image.
         what: String,
-        /// What `ctr` said.
-        reason: String,
+        #[source]
+        source: ContainerdError,
     },
+    #[error("containerd: {}", .0.message())]
+    Api(#[from] tonic::Status),
     /// The processor has no built-in pause program.
     #[error("there is no built-in pause image for the processor {0}")]
     Architecture(String),
@@ -79,21 +84,4 @@ impl ImageError {
             source,
         }
     }
-}
-
-/// Imports the pause image unless containerd has it already.
-pub async fn import_pause(config: &ImagesConfig) -> Result<(), ImageError> {
-    importer::import_pause(config).await
-}
-
-/// Imports every archive in `images/` that is new or has changed since it was last imported.
-///
-/// One broken archive does not hold up the others: its entry carries the error.
-pub async fn import_all(config: &ImagesConfig) -> Result<Vec<Imported>, ImageError> {
-    importer::import_all(config).await
-}
-
-/// Imports archives that are put into `images/` later, until `shutdown`.
-pub async fn watch(config: ImagesConfig, shutdown: CancellationToken) -> Result<(), ImageError> {
-    watcher::watch(config, shutdown).await
 }

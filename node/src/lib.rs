@@ -2,6 +2,7 @@
 //! to the container runtime. It must not know the store or the control plane's code.
 
 mod abilities;
+mod address_leases;
 mod admission;
 mod allocation;
 mod api;

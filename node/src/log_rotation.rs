@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use k8s_cri::v1::{Container, ContainerState};
 use k8s_openapi::jiff::Timestamp;
-use tokio_util::sync::CancellationToken;
 
 use crate::cri::Cri;
 use crate::{container_config, labels, sandbox_config};
@@ -20,13 +19,10 @@ pub(crate) const MAX_SIZE: u64 = 10 << 20;
 /// Logs of one container, the present one included, as the kubelet's `containerLogMaxFiles`.
 pub(crate) const MAX_FILES: usize = 5;
 
-/// Rotates until `stop`.
-pub(crate) async fn run(cri: Cri, stop: CancellationToken) {
+/// Never returns.
+pub(crate) async fn run(cri: Cri) {
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(PERIOD) => {}
-            () = stop.cancelled() => return,
-        }
+        tokio::time::sleep(PERIOD).await;
         let containers = match cri.list_containers(&[]).await {
             Ok(containers) => containers,
             Err(_) => continue,

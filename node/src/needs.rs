@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::containerd::{cni_bin_dir, find_program, has_overlayfs};
+use crate::containerd::{SHIM, cni_bin_dir, find_program, has_overlayfs};
 use crate::network::missing_modules;
 
 /// The oldest kernel with `openat2`, by which volumes are opened.
@@ -43,7 +43,10 @@ pub fn lacking_programs(own_runtime: bool, iptables: bool) -> Vec<Lack> {
         "apt-get install"
     };
     let needed = [
-        ("containerd", own_runtime && lacks("containerd")),
+        (
+            "containerd",
+            own_runtime && ["containerd", SHIM, "ctr"].into_iter().any(lacks),
+        ),
         ("runc", own_runtime && lacks("runc")),
         (
             "containernetworking-plugins",

@@ -1,8 +1,8 @@
 //! Tells workers that the runtime has news of their pods.
 //!
-//! A runtime that has CRI's event stream (KEP-3386) is listened to. containerd 1.x does not have it, but its own event service tells
-//! of every exit on the same socket. A runtime with neither is listed every second while there are pods: that is all that CRI
-//! offers then. A slow listing goes on beside every stream, for an event that was lost.
+//! containerd's own event service tells of every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7
+//! hands each event to one reader, which may be that of an agent that has ended. A runtime with neither is listed every second. A
+//! slow listing goes on in any case, for what no event tells.
 
 mod containerd_events;
 
@@ -17,12 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cri::Cri;
 use crate::dispatch::Pods;
+use crate::pod::spec;
 use crate::{labels, metrics};
 
 /// How often a runtime without events is listed.
 const LIST_PERIOD: Duration = Duration::from_secs(1);
 /// How often it is listed beside events.
-const SAFETY_PERIOD: Duration = Duration::from_secs(60);
+const SAFETY_PERIOD: Duration = Duration::from_secs(5);
 /// After an event: CRI's own view may follow a moment later than the event does.
 const AFTER_EVENT: [Duration; 3] = [
     Duration::from_millis(20),
@@ -69,55 +70,75 @@ struct Pleg {
 impl Pleg {
     async fn follow(&mut self) {
         loop {
-            let mut events = self.events().await;
-            let period = if events.is_some() {
-                SAFETY_PERIOD
-            } else {
-                LIST_PERIOD
-            };
-            let mut ticks = tokio::time::interval(period);
+            // Opened as it is polled: containerd sends no response before its first event, and the timer must run meanwhile.
+            let opened = futures::stream::once(events(self.cri.clone()));
+            let mut events = opened.flatten().boxed();
+            let mut ticks = tokio::time::interval(SAFETY_PERIOD);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
-                let reasons = tokio::select! {
-                    reasons = next(&mut events) => reasons,
-                    _ = ticks.tick() => {
-                        if !self.pods.is_empty() {
-                            self.list().await;
-                        }
-                        continue;
-                    }
-                };
-                let Some(reasons) = reasons else {
-                    break;
-                };
-                for pause in AFTER_EVENT {
-                    tokio::time::sleep(pause).await;
-                    if self.list().await.is_some_and(|l| answers(&reasons, &l)) {
-                        break;
-                    }
+                tokio::select! {
+                    reasons = events.next() => match reasons {
+                        Some(reasons) => self.answer(&reasons).await,
+                        None => break,
+                    },
+                    _ = ticks.tick() => self.compare().await,
                 }
             }
+            // Whatever happens until the stream is open again, every worker hears of it with the next listing.
+            self.seen.clear();
             tokio::time::sleep(REOPEN).await;
         }
     }
 
-    /// A stream of reasons to look, if the runtime has one.
-    async fn events(&self) -> Option<BoxStream<'static, Vec<Reason>>> {
-        if let Ok(stream) = self.cri.container_events().await {
-            return Some(
-                stream
-                    .take_while(|e| futures::future::ready(e.is_ok()))
-                    .map(|_| None)
-                    .ready_chunks(EVENTS_AT_ONCE)
-                    .boxed(),
-            );
-        }
-        match containerd_events::subscribe(self.cri.channel()).await {
-            Ok(stream) => Some(stream.map(Some).ready_chunks(EVENTS_AT_ONCE).boxed()),
-            Err(error) => {
-                tracing::info!(%error, "the runtime has no events: it is listed every second");
-                None
+    /// Lists until the listing shows what the events told.
+    async fn answer(&mut self, reasons: &[Reason]) {
+        let mut unknown: Vec<&String> = reasons.iter().flatten().collect();
+        unknown.retain(|id| !self.has_seen(id));
+        for pause in AFTER_EVENT {
+            tokio::time::sleep(pause).await;
+            if self.list().await.is_some_and(|l| answers(reasons, &l)) {
+                break;
             }
+        }
+        // It came and was removed between two listings, so nothing says whose it was.
+        if unknown.iter().any(|id| !self.has_seen(id)) {
+            for pod in self.pods.list() {
+                self.pods.wake(spec::uid(&pod));
+            }
+        }
+    }
+
+    fn has_seen(&self, id: &str) -> bool {
+        self.seen.values().flatten().any(|(seen, _)| seen == id)
+    }
+
+    /// The slow listing. It also finds pods of which the runtime has nothing, and what it has of pods that are gone.
+    async fn compare(&mut self) {
+        if self.list().await.is_none() {
+            return;
+        }
+        let mut left: HashSet<&str> = self.seen.keys().map(String::as_str).collect();
+        for pod in self.pods.list() {
+            if !left.remove(spec::uid(&pod)) {
+                self.pods.wake(spec::uid(&pod));
+            }
+        }
+        for uid in left {
+            self.clear_away(uid).await;
+        }
+    }
+
+    /// A creation that was cancelled may still have succeeded, and a removal may have failed.
+    async fn clear_away(&self, uid: &str) {
+        let selector = [(labels::POD_UID, uid)];
+        let sandboxes = self.cri.list_sandboxes(&selector).await;
+        let containers = self.cri.list_containers(&selector).await;
+        let sandboxes = sandboxes.into_iter().flatten();
+        let containers = containers.into_iter().flatten();
+        let sandboxes = sandboxes.map(|s| (s.labels, s.annotations));
+        let mut all = sandboxes.chain(containers.map(|c| (c.labels, c.annotations)));
+        if let Some((labels, annotations)) = all.next() {
+            self.pods.clear_away(&labels, &annotations);
         }
     }
 
@@ -129,7 +150,7 @@ impl Pleg {
             match tokio::join!(self.cri.list_sandboxes(&[]), self.cri.list_containers(&[])) {
                 (Ok(sandboxes), Ok(containers)) => (sandboxes, containers),
                 (Err(error), _) | (_, Err(error)) => {
-                    tracing::warn!(%error, "cannot list the runtime's containers");
+                    tracing::debug!(%error, "cannot list the runtime's containers");
                     return None;
                 }
             };
@@ -182,11 +203,28 @@ fn answers(reasons: &[Reason], listed: &Listed) -> bool {
     })
 }
 
-/// The next events; never without a stream, None when the stream ends.
-async fn next(events: &mut Option<BoxStream<'static, Vec<Reason>>>) -> Option<Vec<Reason>> {
-    match events {
-        Some(stream) => stream.next().await,
-        None => std::future::pending().await,
+/// The runtime's reasons to look. The stream ends when the connection does.
+async fn events(cri: Cri) -> BoxStream<'static, Vec<Reason>> {
+    let Ok(version) = cri.version().await else {
+        return futures::stream::empty().boxed();
+    };
+    let opened = if version.runtime_name == "containerd" {
+        let stream = containerd_events::subscribe(cri.channel()).await;
+        stream.map(|stream| stream.map(Some).boxed())
+    } else {
+        cri.container_events().await.map(|stream| {
+            let events = stream.take_while(|event| futures::future::ready(event.is_ok()));
+            events.map(|_| None).boxed()
+        })
+    };
+    match opened {
+        Ok(stream) => stream.ready_chunks(EVENTS_AT_ONCE).boxed(),
+        Err(error) if error.code() == tonic::Code::Unimplemented => {
+            tracing::info!(%error, "the runtime has no events: it is listed every second");
+            let ticks = futures::stream::repeat(()).then(|()| tokio::time::sleep(LIST_PERIOD));
+            ticks.map(|()| Vec::new()).boxed()
+        }
+        Err(_) => futures::stream::empty().boxed(),
     }
 }
 

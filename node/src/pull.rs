@@ -185,7 +185,7 @@ impl Pull<'_> {
         let unrecorded = |e: std::io::Error| {
             format!("Failed to record image pull intent for container image \"{image}\": {e}")
         };
-        self.records.begin(image).map_err(unrecorded)?;
+        let intent = self.records.begin(image).map_err(unrecorded)?;
         let mut shown: Vec<Option<&Credential>> = credentials.iter().map(Some).collect();
         if shown.is_empty() {
             shown.push(None);
@@ -199,7 +199,7 @@ impl Pull<'_> {
             };
             let why = match pulled {
                 Ok(Some(found)) => {
-                    self.records.end(image, Some((&found, credential)));
+                    intent.pulled(&found, credential);
                     return Ok(found);
                 }
                 Ok(None) => "image not found after pulling".into(),
@@ -209,7 +209,6 @@ impl Pull<'_> {
                 errors.push(why);
             }
         }
-        self.records.end(image, None);
         Err(match errors.as_slice() {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),

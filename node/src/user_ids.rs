@@ -2,7 +2,6 @@
 //! kept beside the pod's volumes over a restart of the agent, as the kubelet keeps them.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use k8s_cri::v1 as cri;
@@ -116,10 +115,8 @@ impl UserIds {
 /// On the disk before the pod runs: after a loss of power another pod would get the same ids.
 fn keep(directory: &Path, mappings: &Mappings) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    let mut file = std::fs::File::create(directory.join(FILE_NAME))?;
-    file.write_all(&serde_json::to_vec(mappings)?)?;
-    file.sync_all()?;
-    std::fs::File::open(directory)?.sync_all()
+    let (path, text) = (directory.join(FILE_NAME), serde_json::to_vec(mappings)?);
+    Ok(atomic_file::write(&path, text, 0o644)?)
 }
 
 #[cfg(test)]

@@ -4,8 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{ContainerdConfig, ContainerdError};
+use super::{ContainerdError, state_dir};
+use crate::images::PAUSE_IMAGE;
 
+/// The program that containerd starts for each pod.
+pub(crate) const SHIM: &str = "containerd-shim-runc-v2";
+const CRI_PLUGIN: &str = "io.containerd.grpc.v1.cri";
 /// The kernel's limit for a Unix socket path, in bytes, without the final zero.
 const SOCKET_PATH_LIMIT: usize = 107;
 /// CAP_SYS_RESOURCE as a bit number (`capabilities(7)`): needed to lower an `oom_score_adj`.
@@ -38,24 +42,23 @@ pub(super) struct Paths {
     pub(super) config: PathBuf,
     pub(super) root: PathBuf,
     pub(super) state: PathBuf,
+    pub(super) former_state: PathBuf,
     pub(super) socket: PathBuf,
     pub(super) log: PathBuf,
     pub(super) cni_conf_dir: PathBuf,
 }
 
 impl Paths {
-    pub(super) fn new(config: &ContainerdConfig) -> Result<Paths, ContainerdError> {
-        let agent =
-            std::path::absolute(&config.agent_dir).map_err(|source| ContainerdError::File {
-                action: "cannot resolve",
-                path: config.agent_dir.clone(),
-                source,
-            })?;
+    pub(super) fn new(agent_dir: &Path) -> Result<Paths, ContainerdError> {
+        let agent = std::path::absolute(agent_dir);
+        let agent = agent.map_err(ContainerdError::file("cannot resolve", agent_dir))?;
+        let (state, former_state) = state_dir::places(&agent);
         let base = agent.join("containerd");
         let paths = Paths {
             config: base.join("config.toml"),
             root: base.join("root"),
-            state: base.join("state"),
+            state,
+            former_state,
             socket: base.join("containerd.sock"),
             log: base.join("containerd.log"),
             cni_conf_dir: crate::network::cni_conf_dir(&agent),
@@ -78,32 +81,37 @@ impl Paths {
 pub(super) struct MachineFacts {
     /// The containerd program.
     pub(super) containerd: PathBuf,
+    pub(super) shim: PathBuf,
     /// The runc program.
     pub(super) runc: PathBuf,
     /// The directory of the CNI plugins.
     pub(super) cni_bin_dir: PathBuf,
     /// Whether this process may lower the `oom_score_adj` of others.
     pub(super) may_lower_oom_score: bool,
-    /// Whether the kernel has overlayfs.
-    pub(super) overlayfs: bool,
+    pub(super) snapshotter: &'static str,
 }
 
 /// Looks for containerd, runc and the CNI plugins, and at what this process may do.
 pub(super) fn machine_facts() -> Result<MachineFacts, ContainerdError> {
-    let program = |program: &'static str, package: &'static str| {
-        find_program(program).ok_or(ContainerdError::NotInstalled { program, package })
-    };
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     Ok(MachineFacts {
-        containerd: program("containerd", "containerd")?,
-        runc: program("runc", "runc")?,
+        containerd: installed("containerd", "containerd")?,
+        shim: installed(SHIM, "containerd")?,
+        runc: installed("runc", "runc")?,
         cni_bin_dir: cni_bin_dir().ok_or(ContainerdError::NotInstalled {
             program: "the CNI plugin bridge",
             package: "containernetworking-plugins",
         })?,
         may_lower_oom_score: has_capability(&status, CAP_SYS_RESOURCE),
-        overlayfs: has_overlayfs(),
+        snapshotter: snapshotter(),
     })
+}
+
+pub(super) fn installed(
+    program: &'static str,
+    package: &'static str,
+) -> Result<PathBuf, ContainerdError> {
+    find_program(program).ok_or(ContainerdError::NotInstalled { program, package })
 }
 
 /// The path of an installed program.
@@ -125,6 +133,14 @@ pub(crate) fn has_overlayfs() -> bool {
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     // Not listed before the module is loaded, which mounting does by itself: then the module's file decides.
     filesystems.contains("overlay") || overlay_module_exists()
+}
+
+pub(crate) fn snapshotter() -> &'static str {
+    if has_overlayfs() {
+        "overlayfs"
+    } else {
+        "native"
+    }
 }
 
 fn overlay_module_exists() -> bool {
@@ -170,27 +186,41 @@ fn toml_string(text: &str) -> String {
     out
 }
 
+/// Without CRI containerd only runs to be repaired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Plugins {
+    WithCri,
+    WithoutCri,
+}
+
 /// The configuration file. Version 2 is understood by containerd 1.3 to 2.x.
-pub(super) fn render(paths: &Paths, facts: &MachineFacts, sandbox_image: &str) -> String {
-    let disabled: Vec<String> = DISABLED_PLUGINS
-        .iter()
-        .map(|plugin| toml_string(plugin))
-        .collect();
-    let snapshotter = if facts.overlayfs {
-        "overlayfs"
-    } else {
-        "native"
-    };
+pub(super) fn render(
+    paths: &Paths,
+    state: &Path,
+    facts: &MachineFacts,
+    plugins: Plugins,
+) -> String {
+    let mut disabled = DISABLED_PLUGINS.map(toml_string).to_vec();
+    // Unless it is required, containerd runs on when CRI fails to load.
+    let mut required = toml_string(CRI_PLUGIN);
+    if plugins == Plugins::WithoutCri {
+        disabled.push(std::mem::take(&mut required));
+    }
     format!(
         r#"# Written by xebec at every start: changes here are lost.
 version = 2
 root = {root}
 state = {state}
 disabled_plugins = [{disabled}]
+required_plugins = [{required}]
 oom_score = 0
 
 [grpc]
   address = {socket}
+
+# Its socket has one path for the whole machine: containerd 2 would take it from the distribution's own.
+[plugins."io.containerd.nri.v1.nri"]
+  disable = true
 
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = {sandbox}
@@ -220,10 +250,11 @@ oom_score = 0
   conf_dir = {cni_conf}
 "#,
         root = quoted(&paths.root),
-        state = quoted(&paths.state),
+        state = quoted(state),
         disabled = disabled.join(", "),
         socket = quoted(&paths.socket),
-        sandbox = toml_string(sandbox_image),
+        sandbox = toml_string(PAUSE_IMAGE),
+        snapshotter = facts.snapshotter,
         restrict = !facts.may_lower_oom_score,
         runc = quoted(&facts.runc),
         cni_bin = quoted(&facts.cni_bin_dir),
@@ -238,24 +269,26 @@ mod tests {
     fn facts() -> MachineFacts {
         MachineFacts {
             containerd: "/usr/bin/containerd".into(),
+            shim: "/usr/bin/containerd-shim-runc-v2".into(),
             runc: "/usr/sbin/runc".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             may_lower_oom_score: false,
-            overlayfs: true,
+            snapshotter: "overlayfs",
         }
     }
 
     fn paths(agent_dir: &str) -> Result<Paths, ContainerdError> {
-        Paths::new(&ContainerdConfig {
-            agent_dir: agent_dir.into(),
-            sandbox_image: String::new(),
-        })
+        Paths::new(Path::new(agent_dir))
     }
 
     #[test]
     fn machine_decides_oom_and_snapshotter() {
         let paths = paths("/var/lib/xebec/agent").expect("short path");
-        let text = render(&paths, &facts(), "localhost/xebec/pause:1");
+        let text = render(&paths, &paths.state, &facts(), Plugins::WithCri);
+        assert!(
+            text.contains(r#"state = "/run/xebec/containerd-"#),
+            "{text}"
+        );
         assert!(text.contains("restrict_oom_score_adj = true"), "{text}");
         assert!(text.contains(r#"snapshotter = "overlayfs""#), "{text}");
         assert!(
@@ -264,10 +297,10 @@ mod tests {
         );
         let rich = MachineFacts {
             may_lower_oom_score: true,
-            overlayfs: false,
+            snapshotter: "native",
             ..facts()
         };
-        let text = render(&paths, &rich, "p");
+        let text = render(&paths, &paths.state, &rich, Plugins::WithCri);
         assert!(text.contains("restrict_oom_score_adj = false"), "{text}");
         assert!(text.contains(r#"snapshotter = "native""#), "{text}");
     }

@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 
 /// A log larger than this many bytes is moved aside.
 const MAX_BYTES: u64 = 10 * 1024 * 1024;
-/// How much of the log's end is searched for the last error.
+/// How much of the log's end is searched for a fatal error.
 const TAIL_BYTES: u64 = 16 * 1024;
+/// Other threads may log a few more.
+const FATAL_WITHIN_LINES: usize = 10;
 
 /// Opens the log for appending, which makes truncating it safe while containerd writes.
 pub(super) fn open(path: &Path) -> std::io::Result<File> {
@@ -35,8 +37,8 @@ fn rotate_above(path: &Path, max_bytes: u64) -> std::io::Result<()> {
     }
 }
 
-/// The last line that speaks of an error, for messages to the user.
-pub(super) fn last_error(path: &Path) -> Option<String> {
+/// The error with which containerd exited: it is among the last lines, unless containerd was killed.
+pub(super) fn fatal_error(path: &Path) -> Option<String> {
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))
@@ -44,12 +46,13 @@ pub(super) fn last_error(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    let is_error = |line: &&str| {
-        line.contains("level=error")
-            || line.contains("level=fatal")
-            || line.starts_with("containerd: ")
-    };
-    text.lines().rev().find(is_error).map(str::to_owned)
+    let is_fatal = |line: &&str| line.contains("level=fatal") || line.starts_with("containerd: ");
+    let line = text.lines().rev().take(FATAL_WITHIN_LINES).find(is_fatal)?;
+    // Without the time, so that the same error is the same text.
+    let message = line
+        .split_once("level=fatal ")
+        .map_or(line, |(_, rest)| rest);
+    Some(message.to_owned())
 }
 
 #[cfg(test)]
@@ -61,8 +64,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("containerd.log");
         rotate_above(&path, 10).expect("a missing log is fine");
-        std::fs::write(&path, "level=info a\nlevel=error msg=bad\nlevel=info b\n").expect("write");
-        assert_eq!(last_error(&path).as_deref(), Some("level=error msg=bad"));
+        std::fs::write(
+            &path,
+            "level=info a\ntime=1 level=fatal msg=bad\nlevel=info b\n",
+        )
+        .expect("write");
+        assert_eq!(fatal_error(&path).as_deref(), Some("msg=bad"));
         rotate_above(&path, 10).expect("rotate");
         assert_eq!(std::fs::metadata(&path).expect("log").len(), 0);
         assert!(dir.path().join("containerd.log.1").exists());

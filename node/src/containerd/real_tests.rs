@@ -7,16 +7,21 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::Health;
 use k8s_cri::v1 as cri;
+use rustix::process::Signal;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
+use super::config::Plugins;
 use super::process::Process;
-use super::{Containerd, ContainerdConfig};
+use super::{Api, Containerd, ctr, remove_state};
 use crate::config::ProxyMode;
+use crate::container_runtime::Runtime;
 use crate::cri::Cri;
 use crate::dns::{self, DnsConfig};
-use crate::images::{self, ImagesConfig, PAUSE_IMAGE};
+use crate::images::PAUSE_IMAGE;
 use crate::network::testbed::{Namespace, missing};
 use crate::network::{self, NetworkConfig, ServiceCache, ServiceInfo, SliceInfo};
 use crate::proxy::{self, ProxyConfig, Surroundings};
@@ -93,20 +98,23 @@ async fn start(
     container
 }
 
-async fn run_pod(cri: &Cri, name: &str, logs: &Path) -> Pod {
-    let config = sandbox_config(name, logs);
-    let sandbox = cri.run_sandbox(config.clone(), String::new()).await;
-    let sandbox = sandbox.expect("a sandbox");
-    let container = cri::ContainerConfig {
+fn web(pod: &str) -> cri::ContainerConfig {
+    cri::ContainerConfig {
         metadata: Some(cri::ContainerMetadata {
             name: "web".into(),
             attempt: 0,
         }),
-        log_path: format!("{name}.log"),
+        log_path: format!("{pod}.log"),
         linux: Some(cri::LinuxContainerConfig::default()),
         ..Default::default()
-    };
-    let container = start(cri, &sandbox, config, container).await;
+    }
+}
+
+async fn run_pod(cri: &Cri, name: &str, logs: &Path) -> Pod {
+    let config = sandbox_config(name, logs);
+    let sandbox = cri.run_sandbox(config.clone(), String::new()).await;
+    let sandbox = sandbox.expect("a sandbox");
+    let container = start(cri, &sandbox, config, web(name)).await;
     let status = cri
         .sandbox_status(&sandbox)
         .await
@@ -190,34 +198,81 @@ fn services(cache: &ServiceCache, pods: &[Pod]) {
     });
 }
 
-async fn import(containerd: &Containerd, agent_dir: &Path) {
-    let config = ImagesConfig {
-        agent_dir: agent_dir.to_owned(),
-        containerd: containerd.address(),
+/// The runtime's tasks of one run of the agent.
+struct Agent {
+    dir: PathBuf,
+    cri: Cri,
+    health: Health,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl Agent {
+    async fn start(dir: &Path) -> Agent {
+        let (health, tasks, stop) = Default::default();
+        let runtime = Runtime::own(dir, &health).expect("a short path");
+        runtime.spawn_tasks(&tasks, &stop);
+        let ready = tokio::time::timeout(PATIENCE, runtime.ready()).await;
+        assert!(ready.is_ok(), "{:?}", health.problems());
+        Agent {
+            dir: dir.to_owned(),
+            cri: runtime.cri,
+            health,
+            tasks,
+            stop,
+        }
+    }
+
+    async fn stop(self) -> PathBuf {
+        self.stop.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+        self.dir
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.dir.join("containerd/containerd.sock")
+    }
+
+    async fn containerd(&self) -> Process {
+        Process::attached(&self.socket()).await.expect("it listens")
+    }
+
+    async fn until_healthy(&self) {
+        let is_healthy =
+            async || self.health.problems().is_empty() && self.cri.gate().lists_are_complete();
+        until("all checks pass", is_healthy).await;
+    }
+
+    async fn until_image(&self, name: &str) {
+        let is_there = async || {
+            let images = Api::new(&self.cri).images().await.unwrap_or_default();
+            let in_cri = self.cri.image_status(name).await;
+            images.iter().any(|i| i.name == name) && in_cri.is_ok_and(|image| image.is_some())
+        };
+        until(name, is_there).await;
+    }
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     };
-    images::import_pause(&config)
-        .await
-        .expect("the pause image");
-    images::import_pause(&config)
-        .await
-        .expect("the pause image again");
-    let archives = agent_dir.join("images");
-    std::fs::create_dir_all(&archives).expect("directory");
-    let built = Command::new(script())
-        .arg(archives.join("example.tar"))
-        .status()
-        .expect("the script runs");
-    assert!(built.success());
-    let imported = images::import_all(&config).await.expect("import");
-    let names = imported[0].result.as_ref().expect("a good archive");
-    assert_eq!(names, &[IMAGE, "docker.io/library/xebec-example:2"]);
-    assert!(
-        images::import_all(&config)
-            .await
-            .expect("import")
-            .is_empty(),
-        "unchanged archives are skipped"
-    );
+    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "{what}");
+}
+
+/// An archive that comes by a hard link, which inotify does not report as written.
+async fn import(agent: &Agent) {
+    let archive = agent.dir.join("example.tar");
+    let built = Command::new(script()).arg(&archive).status();
+    assert!(built.expect("the script runs").success());
+    std::fs::create_dir_all(agent.dir.join("images")).expect("a directory");
+    std::fs::hard_link(archive, agent.dir.join("images/example.tar")).expect("a link");
+    let record = agent.dir.join("containerd/root/xebec-imported.json");
+    until("the import is recorded", async || record.exists()).await;
+    agent.until_image(IMAGE).await;
 }
 
 async fn remove(cri: &Cri, pods: &[Pod]) {
@@ -231,73 +286,97 @@ async fn remove(cri: &Cri, pods: &[Pod]) {
     }
 }
 
-/// Kills containerd and starts the supervision anew: the same containers run on.
-async fn survive(
-    containerd: Containerd,
-    config: &ContainerdConfig,
-    cri: &Cri,
-    pods: &[Pod],
-) -> Containerd {
-    let started = cri
-        .container_status(&pods[0].container)
-        .await
-        .expect("status")
-        .expect("it exists")
-        .started_at;
-    let before = Process::attached(&containerd.address())
-        .await
-        .expect("it answers")
-        .pid();
-    nix::sys::signal::kill(
-        nix::unistd::Pid::from_raw(before),
-        nix::sys::signal::Signal::SIGKILL,
-    )
-    .expect("kill");
-    let up = async {
-        loop {
-            match Process::attached(&containerd.address()).await {
-                Some(process) if process.pid() != before => break process.pid(),
-                _ => tokio::time::sleep(Duration::from_millis(50)).await,
-            }
-        }
+/// Kills and stops containerd, and starts the supervision anew: the same containers run on.
+async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
+    let cri = agent.cri.clone();
+    let state = async || {
+        let status = cri.container_status(&pods[0].container).await;
+        let status = status.expect("a response").expect("it exists");
+        (status.state(), status.started_at)
     };
-    let second = tokio::time::timeout(PATIENCE, up)
-        .await
-        .expect("it comes back");
-    containerd.detach().await;
-    let containerd = Containerd::start(config).await.expect("attach");
-    let third = Process::attached(&containerd.address())
-        .await
-        .expect("it answers")
-        .pid();
-    assert_eq!(second, third, "a living containerd is taken over");
-    let cri = Cri::new(&containerd.endpoint());
-    let again = async {
-        loop {
-            match cri.container_status(&pods[0].container).await {
-                Ok(status) => break status.expect("it exists"),
-                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-            }
-        }
+    let before = state().await;
+    let causes = async || {
+        agent.health.changed_from(&[]).await;
+        let problems = agent.health.problems().into_iter();
+        problems.map(|p| p.to_string()).collect::<String>()
     };
-    let status = tokio::time::timeout(PATIENCE, again)
+    for (signal, cause) in [
+        (Signal::KILL, "runtime: containerd exited"),
+        (Signal::STOP, "runtime: containerd does not respond"),
+    ] {
+        let process = agent.containerd().await;
+        process.signal(signal);
+        let causes = tokio::time::timeout(PATIENCE, causes()).await;
+        assert!(causes.expect("a check fails").contains(cause));
+        let ended = tokio::time::timeout(PATIENCE, process.ended()).await;
+        ended.expect("it is killed");
+        agent.until_healthy().await;
+    }
+    let pid = agent.containerd().await.pid();
+    let agent = Agent::start(&agent.stop().await).await;
+    agent.until_healthy().await;
+    assert_eq!(agent.containerd().await.pid(), pid, "it is taken over");
+    assert_eq!(state().await, before);
+
+    let remove = ["images", "remove", "--sync", PAUSE_IMAGE, IMAGE];
+    ctr(&agent.socket(), &remove, &[]).await.expect("removed");
+    agent.until_image(PAUSE_IMAGE).await;
+    agent.until_image(IMAGE).await;
+    agent
+}
+
+/// What a full disk does: containerd cannot write a container's status at its start, so CRI leaves the container out.
+async fn lose_containers(agent_dir: PathBuf) {
+    let agent = Agent::start(&agent_dir).await;
+    import(&agent).await;
+    network::configure(&network_config(&agent_dir))
         .await
-        .expect("CRI answers");
-    assert_eq!(
-        (status.state(), status.started_at),
-        (cri::ContainerState::ContainerRunning, started)
-    );
-    containerd
+        .expect("network");
+    let pod = run_pod(&agent.cri, "three", &agent_dir).await;
+    let containers = agent_dir.join("containerd/root/io.containerd.grpc.v1.cri/containers");
+    let make_unwritable = |id: &str| {
+        std::fs::remove_dir_all(containers.join(id)).expect("removed");
+        std::fs::write(containers.join(id), "").expect("a file in the directory's place");
+    };
+    let process = agent.containerd().await;
+    agent.stop().await;
+    process.terminate().await;
+
+    // A client that does not notice creates the container again. Then containerd refuses to start.
+    make_unwritable(&pod.container);
+    let unsupervised = Containerd::new(&agent_dir, &Health::default()).expect("a short path");
+    let (process, _) = unsupervised.spawn(Plugins::WithCri).expect("it starts");
+    let cri = Cri::new(&unsupervised.socket().to_string_lossy());
+    until("CRI responds", async || cri.version().await.is_ok()).await;
+    let config = sandbox_config("three", &agent_dir);
+    let second = cri::ContainerConfig {
+        command: vec!["sleep".into(), "4321".into()],
+        ..web("three")
+    };
+    let second = start(&cri, &pod.sandbox, config, second).await;
+    process.terminate().await;
+    std::fs::remove_file(containers.join(&pod.container)).expect("writable again");
+    let agent = Agent::start(&agent_dir).await;
+    agent.until_healthy().await;
+    let api = Api::new(&agent.cri);
+    let live = api.live_tasks().await.expect("tasks");
+    assert_eq!(live, [pod.sandbox.clone(), second.clone()].into());
+
+    // One that no restart can load is removed before another may take its name.
+    make_unwritable(&second);
+    agent.containerd().await.signal(Signal::KILL);
+    agent.health.changed_from(&[]).await;
+    agent.until_healthy().await;
+    let live = api.live_tasks().await.expect("tasks");
+    assert_eq!(live, [pod.sandbox.clone()].into());
+    remove(&agent.cri, &[pod]).await;
+    agent.stop().await;
 }
 
 async fn road(agent_dir: PathBuf) {
-    let config = ContainerdConfig {
-        agent_dir: agent_dir.clone(),
-        sandbox_image: PAUSE_IMAGE.into(),
-    };
     let network = network_config(&agent_dir);
-    let containerd = Containerd::start(&config).await.expect("containerd");
-    import(&containerd, &agent_dir).await;
+    let agent = Agent::start(&agent_dir).await;
+    import(&agent).await;
     let stop = CancellationToken::new();
     let cache = Arc::new(ServiceCache::empty());
     // Before the node has the address: it comes with the network.
@@ -310,7 +389,7 @@ async fn road(agent_dir: PathBuf) {
         stop.clone(),
     ));
     network::configure(&network).await.expect("network");
-    let cri = Cri::new(&containerd.endpoint());
+    let cri = agent.cri.clone();
     let mut pods = Vec::new();
     for name in ["one", "two"] {
         pods.push(run_pod(&cri, name, &agent_dir).await);
@@ -343,14 +422,13 @@ async fn road(agent_dir: PathBuf) {
     let found = exec(&cri, &pods[1], "nslookup pods.ns.svc.cluster.local").await;
     assert!(pods.iter().all(|pod| found.contains(&pod.ip)), "{found}");
     change(&cri, &pods[0], &agent_dir).await;
-    let containerd = survive(containerd, &config, &cri, &pods).await;
-    let cri = Cri::new(&containerd.endpoint());
+    let agent = survive(agent, &pods).await;
     exec(&cri, &pods[1], "timeout 5 wget -q -O - http://web/").await;
     remove(&cri, &pods).await;
     stop.cancel();
     dns.await.expect("no panic").expect("no error");
     proxy.await.expect("no panic").expect("no error");
-    containerd.stop().await;
+    agent.stop().await;
 }
 
 /// Ends what a failed test leaves behind.
@@ -372,13 +450,15 @@ impl Drop for Cleanup {
                 let _ = cri.stop_sandbox(&sandbox.id).await;
                 let _ = cri.remove_sandbox(&sandbox.id).await;
             }
-            super::process::terminate(&socket).await;
+            if let Some(process) = Process::attached(&socket).await {
+                process.terminate().await;
+            }
         });
+        let _ = remove_state(&self.0);
     }
 }
 
-#[test]
-fn two_pods_talk_through_a_service_and_outlive_containerd() {
+fn on_a_node<F: Future<Output = ()> + 'static>(test: fn(PathBuf) -> F) {
     let needed = ["containerd", "runc", "ctr", "nft", "ip", "busybox"];
     if let Some(reason) = missing(&needed) {
         eprintln!("skipped: {reason}");
@@ -388,5 +468,15 @@ fn two_pods_talk_through_a_service_and_outlive_containerd() {
     let agent_dir = dir.path().to_owned();
     let _cleanup = Cleanup(agent_dir.clone());
     let node = Namespace::new();
-    node.block_on(move || road(agent_dir));
+    node.block_on(move || test(agent_dir));
+}
+
+#[test]
+fn two_pods_talk_through_a_service_and_outlive_containerd() {
+    on_a_node(road);
+}
+
+#[test]
+fn containers_that_containerd_cannot_load_block_nothing() {
+    on_a_node(lose_containers);
 }

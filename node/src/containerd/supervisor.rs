@@ -1,183 +1,289 @@
-//! Keeps one containerd alive: attach or start, wait until it answers, restart with a growing delay.
+//! Keeps one containerd running: attaches to it or starts it, and starts it again when it has exited, hangs or is outdated.
 //!
 //! It must not know what containerd is used for.
 
-use std::path::Path;
+use std::convert::Infallible;
 use std::time::Duration;
 
-use rustix::fs::inotify::WatchFlags;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::config::{MachineFacts, Paths, machine_facts, render};
-use super::dir_watch::DirWatch;
-use super::process::Process;
-use super::{Containerd, ContainerdConfig, ContainerdError, log_file};
+use super::api::Api;
+use super::config::{MachineFacts, Plugins, machine_facts, render};
+use super::fingerprint::Fingerprint;
+use super::process::{self, Process};
+use super::{Containerd, ContainerdError, log_file, recovery, state_dir};
+use crate::cri::{Cri, Hold};
 
-/// How long containerd may take from its start until its socket answers.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first delay before a restart; each further one is twice as long.
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 /// The longest delay before a restart.
-const MAX_DELAY: Duration = Duration::from_secs(30);
-/// A containerd that has lived this long starts again without delay.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// How often the log's size is looked at.
-const LOG_CHECK: Duration = Duration::from_secs(300);
+const MAX_DELAY: Duration = Duration::from_secs(5);
+/// A containerd that has lived this long starts again with the first delay.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// How often containerd is probed, and its programs and its disk are looked at.
+pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(2);
+/// A probe that takes longer fails.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a containerd that is starting is probed.
+const STARTING_PERIOD: Duration = Duration::from_millis(100);
+/// How long containerd may take to start without CRI, and to remove duplicates.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) async fn start(config: &ContainerdConfig) -> Result<Containerd, ContainerdError> {
-    let facts = machine_facts()?;
-    let paths = Paths::new(config)?;
-    let text = render(&paths, &facts, &config.sandbox_image);
-    let process = attach_or_spawn(&paths, &facts, &text).await?;
-    let stop = CancellationToken::new();
-    let supervised = Supervised {
-        paths: paths.clone(),
-        facts,
-    };
-    let task = tokio::spawn(supervised.run(process, stop.clone()));
-    Ok(Containerd { paths, stop, task })
+/// Why a containerd that still runs must end.
+enum Restart {
+    /// The parts that have changed.
+    Outdated(String),
+    /// It could not load all its containers.
+    Reload,
+    Hung,
 }
 
-async fn attach_or_spawn(
-    paths: &Paths,
-    facts: &MachineFacts,
-    text: &str,
-) -> Result<Process, ContainerdError> {
-    create_directories(paths)?;
-    let same_config = std::fs::read_to_string(&paths.config).is_ok_and(|old| old == text);
-    if let Some(process) = Process::attached(&paths.socket).await {
-        if same_config {
-            tracing::info!(pid = process.pid(), "attached to the running containerd");
-            return Ok(process);
-        }
-        tracing::info!(
-            pid = process.pid(),
-            "restarting containerd: its configuration has changed"
-        );
-        process.terminate().await;
-    }
-    write(&paths.config, text)?;
-    spawn_ready(paths, facts).await
+/// For how long containerd may fail its probes before it is killed. A start may be slow: it loads every container.
+fn patience(has_responded: bool, is_stopped: bool) -> Duration {
+    Duration::from_secs(match (is_stopped, has_responded) {
+        (true, _) => 15,
+        (false, true) => 30,
+        (false, false) => 600,
+    })
 }
 
-async fn spawn_ready(paths: &Paths, facts: &MachineFacts) -> Result<Process, ContainerdError> {
-    log_file::rotate(&paths.log)
-        .map_err(|source| file_error("cannot rotate", &paths.log, source))?;
-    let changes = watch_directory(paths)?;
-    // What a killed containerd left behind would only be mistaken for a new one's socket.
-    let _ = std::fs::remove_file(&paths.socket);
-    let process = Process::spawn(paths, facts)?;
-    let not_ready = |reason: String| {
-        let reason = match log_file::last_error(&paths.log) {
-            Some(line) => format!("{reason} ({line})"),
-            None => reason,
-        };
-        ContainerdError::NotReady {
-            reason,
-            log: paths.log.clone(),
-        }
-    };
-    tokio::select! {
-        () = process.ended() => return Err(not_ready("it ended".to_owned())),
-        () = answers(&changes, &paths.socket) => {}
-        () = tokio::time::sleep(READY_TIMEOUT) => {
-            process.terminate().await;
-            return Err(not_ready(format!("no answer in {} s", READY_TIMEOUT.as_secs())));
-        }
-    }
-    tracing::info!(pid = process.pid(), socket = %paths.socket.display(), "containerd is ready");
-    Ok(process)
-}
-
-/// Waits until the socket answers.
-async fn answers(changes: &DirWatch, socket: &Path) {
-    while tokio::net::UnixStream::connect(socket).await.is_err() {
-        if changes.changes().await.is_err() {
-            // Without notifications the timeout decides.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-fn watch_directory(paths: &Paths) -> Result<DirWatch, ContainerdError> {
-    let dir = paths
-        .socket
-        .parent()
-        .expect("the socket lies in a directory of ours");
-    // The socket exists a moment before it accepts; what containerd logs next wakes us again.
-    let events = WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::MODIFY;
-    DirWatch::new(dir, events).map_err(|source| file_error("cannot watch", dir, source))
-}
-
-struct Supervised {
-    paths: Paths,
-    facts: MachineFacts,
-}
-
-impl Supervised {
-    async fn run(self, mut process: Process, stop: CancellationToken) {
-        let mut delay = FIRST_DELAY;
+impl Containerd {
+    /// Never returns. containerd keeps running when the future is dropped.
+    pub(crate) async fn run(&self) {
+        let (mut delay, mut is_reload) = (FIRST_DELAY, false);
         loop {
-            let started = Instant::now();
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.until_ended(&process) => {}
-            }
-            if started.elapsed() >= STABLE_AFTER {
+            let began = Instant::now();
+            let outcome = self.run_once(is_reload).await;
+            is_reload = matches!(outcome, Ok(Restart::Reload));
+            if began.elapsed() >= STABLE_AFTER {
                 delay = FIRST_DELAY;
             }
-            tracing::warn!(pid = process.pid(), log = %self.paths.log.display(), "containerd ended; starting it again");
-            process = tokio::select! {
-                () = stop.cancelled() => return,
-                process = self.restart(&mut delay) => process,
+            if let Err(error) = outcome {
+                self.check.fail_with_fix(&error, error.fix(&self.paths.log));
+                if recovery::is_name_conflict(&error.to_string())
+                    && let Err(error) = self.remove_duplicates().await
+                {
+                    tracing::warn!(%error, "cannot remove duplicate containers");
+                }
+            }
+            sleep(delay).await;
+            delay = (delay * 2).min(MAX_DELAY);
+        }
+    }
+
+    /// The life of one containerd process.
+    async fn run_once(&self, is_reload: bool) -> Result<Restart, ContainerdError> {
+        self.cri.gate().hold(Hold::Containers);
+        let (process, running) = match self.attach().await {
+            Some(process) => {
+                let running = Fingerprint::of_process(process.pid());
+                (process, running)
+            }
+            None => self.spawn(Plugins::WithCri)?,
+        };
+        let restart = tokio::select! {
+            biased;
+            () = process.ended() => Err(ContainerdError::Exited(log_file::fatal_error(&self.paths.log))),
+            changes = self.until_outdated(&running) => Ok(Restart::Outdated(changes)),
+            () = self.until_hung(&process) => Ok(Restart::Hung),
+            () = self.until_reload(is_reload) => Ok(Restart::Reload),
+            never = self.tend_disk() => match never {},
+        };
+        self.cri.gate().hold(Hold::Containers);
+        let (restart, pid) = (restart?, process.pid());
+        match &restart {
+            Restart::Outdated(changed) => tracing::info!(pid, changed, "replacing containerd"),
+            Restart::Reload => tracing::warn!(pid, "restarting containerd to load all containers"),
+            Restart::Hung => {
+                tracing::warn!(pid, "killing containerd: it does not respond");
+                process.signal(rustix::process::Signal::KILL);
+            }
+        }
+        process.terminate().await;
+        Ok(restart)
+    }
+
+    /// The containerd of an earlier run of the agent.
+    async fn attach(&self) -> Option<Process> {
+        if let Some(process) = Process::attached(&self.paths.socket).await {
+            tracing::info!(pid = process.pid(), "attached to the running containerd");
+            return Some(process);
+        }
+        // One that does not listen still locks the database, and the next would wait for it for ever.
+        for process in Process::started_with(&self.paths.config) {
+            tracing::warn!(pid = process.pid(), "ending a containerd without a socket");
+            process.terminate().await;
+        }
+        None
+    }
+
+    fn wanted(&self, facts: &MachineFacts) -> Fingerprint {
+        // Where the state lies now is no reason for a restart.
+        let text = render(&self.paths, &self.paths.state, facts, Plugins::WithCri);
+        Fingerprint::wanted(&text, facts)
+    }
+
+    pub(super) fn spawn(
+        &self,
+        plugins: Plugins,
+    ) -> Result<(Process, Fingerprint), ContainerdError> {
+        let (paths, facts) = (&self.paths, machine_facts()?);
+        if self.reserve.disk_is_full() {
+            self.reserve.release_piece();
+        }
+        for dir in [&paths.root, &paths.cni_conf_dir] {
+            std::fs::create_dir_all(dir).map_err(ContainerdError::file("cannot create", dir))?;
+        }
+        let text = render(paths, state_dir::prepare(paths)?, &facts, plugins);
+        let old = std::fs::read_to_string(&paths.config).unwrap_or_default();
+        let written = match old == text {
+            true => Ok(()),
+            false => atomic_file::write(&paths.config, text, 0o644),
+        };
+        let fingerprint = match written {
+            Ok(()) if plugins == Plugins::WithCri => self.wanted(&facts),
+            Err(error) if old.is_empty() => {
+                let path = &paths.config;
+                return Err(ContainerdError::file("cannot write", path)(error.source));
+            }
+            // On a full disk the former configuration does, until there is room.
+            _ => Fingerprint::default(),
+        };
+        let process = Process::spawn(paths, &facts, &fingerprint)?;
+        tracing::info!(pid = process.pid(), socket = %paths.socket.display(), "started containerd");
+        Ok((process, fingerprint))
+    }
+
+    /// Reports to the health check, and returns when containerd has not responded for too long.
+    async fn until_hung(&self, process: &Process) {
+        let (mut has_responded, mut silent_since) = (false, None);
+        loop {
+            // A new connection each time: an open one outlives a socket that was removed.
+            let cri = Cri::new(&self.paths.socket.to_string_lossy());
+            let cause = match timeout(PROBE_TIMEOUT, cri.version()).await {
+                Ok(Ok(_)) => {
+                    (has_responded, silent_since) = (true, None);
+                    self.check.pass();
+                    sleep(PROBE_PERIOD).await;
+                    continue;
+                }
+                Ok(Err(_)) if !has_responded => "containerd is starting".to_owned(),
+                Ok(Err(status)) => format!("containerd does not respond: {}", status.message()),
+                Err(_) => format!("containerd does not respond within {PROBE_TIMEOUT:?}"),
             };
+            let silent = silent_since.get_or_insert_with(Instant::now).elapsed();
+            if has_responded || silent >= PROBE_PERIOD {
+                let log = self.paths.log.display();
+                let fix = format!("wait: the agent restarts one that hangs; its log is {log}");
+                self.check.fail_with_fix(cause, fix);
+            }
+            if silent >= patience(has_responded, process.is_stopped()) {
+                return;
+            }
+            sleep(STARTING_PERIOD).await;
         }
     }
 
-    async fn until_ended(&self, process: &Process) {
-        let mut log_check = tokio::time::interval(LOG_CHECK);
+    /// Returns what has changed, once another containerd should and can take the place of the running one.
+    async fn until_outdated(&self, running: &Fingerprint) -> String {
+        // While a package is being installed its files change one after the other: they must stay the same for one period.
+        let mut last = None;
         loop {
-            tokio::select! {
-                () = process.ended() => return,
-                _ = log_check.tick() => {
-                    if let Err(error) = log_file::rotate(&self.paths.log) {
-                        tracing::warn!(%error, log = %self.paths.log.display(), "cannot rotate containerd's log");
+            match self.changes(running, &mut last).await {
+                Ok(Some(changes)) => {
+                    self.update_check.pass();
+                    return changes;
+                }
+                outcome => self.update_check.record(&outcome),
+            }
+            sleep(PROBE_PERIOD).await;
+        }
+    }
+
+    async fn changes(
+        &self,
+        running: &Fingerprint,
+        last: &mut Option<Fingerprint>,
+    ) -> Result<Option<String>, ContainerdError> {
+        let facts = machine_facts()?;
+        let wanted = self.wanted(&facts);
+        let is_settled = last.replace(wanted.clone()).is_none_or(|l| l == wanted);
+        let changes = wanted.changes_since(running).join(", ");
+        if changes.is_empty() || !is_settled {
+            return Ok(None);
+        }
+        if self.reserve.disk_is_full() {
+            return Err(ContainerdError::NoRoomToRestart);
+        }
+        process::try_program(&facts.containerd).await?;
+        Ok(Some(changes))
+    }
+
+    /// Lets containers be created once CRI lists all that exist. Returns if only a restart can load the others.
+    async fn until_reload(&self, is_reload: bool) {
+        let mut was_unlisted = false;
+        loop {
+            let Ok(unlisted) = recovery::unlisted(&self.cri).await else {
+                sleep(STARTING_PERIOD).await;
+                continue;
+            };
+            if unlisted.is_empty() {
+                break;
+            }
+            // The first time it may be a creation that an earlier agent began.
+            if std::mem::replace(&mut was_unlisted, true) {
+                if self.reserve.disk_is_full() {
+                    let cause = "containerd could not load all containers: the disk is full";
+                    self.load_check.fail(cause);
+                } else if !is_reload {
+                    return;
+                } else {
+                    if let Err(error) = recovery::remove(&self.paths.socket, &unlisted).await {
+                        tracing::warn!(%error, "cannot remove a container");
                     }
+                    break;
                 }
             }
+            sleep(PROBE_PERIOD).await;
         }
+        self.load_check.pass();
+        self.cri.gate().release(Hold::Containers);
+        std::future::pending().await
     }
 
-    async fn restart(&self, delay: &mut Duration) -> Process {
+    /// Bounds the log, and keeps or releases the reserve.
+    async fn tend_disk(&self) -> Infallible {
         loop {
-            tokio::time::sleep(*delay).await;
-            *delay = (*delay * 2).min(MAX_DELAY);
-            match spawn_ready(&self.paths, &self.facts).await {
-                Ok(process) => return process,
-                Err(error) => {
-                    tracing::error!(%error, retry_in = ?*delay, "cannot start containerd")
+            if !self.reserve.disk_is_full() {
+                let (reserve, log) = (self.reserve.clone(), self.paths.log.clone());
+                let tend = move || log_file::rotate(&log).and(reserve.fill());
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(tend).await {
+                    tracing::debug!(%error, "cannot rotate containerd's log or fill its reserve");
                 }
+            } else if let Ok(true) = recovery::has_unreported_exit(&self.cri).await {
+                self.reserve.release_piece();
             }
+            sleep(PROBE_PERIOD).await;
         }
     }
-}
 
-fn create_directories(paths: &Paths) -> Result<(), ContainerdError> {
-    for dir in [&paths.root, &paths.state, &paths.cni_conf_dir] {
-        std::fs::create_dir_all(dir).map_err(|source| file_error("cannot create", dir, source))?;
-    }
-    Ok(())
-}
-
-fn write(path: &Path, text: &str) -> Result<(), ContainerdError> {
-    std::fs::write(path, text).map_err(|source| file_error("cannot write", path, source))
-}
-
-fn file_error(action: &'static str, path: &Path, source: std::io::Error) -> ContainerdError {
-    ContainerdError::File {
-        action,
-        path: path.to_owned(),
-        source,
+    /// Starts containerd without CRI, which is what refuses to start, and removes the containers whose names are taken.
+    async fn remove_duplicates(&self) -> Result<(), ContainerdError> {
+        let (process, _) = self.spawn(Plugins::WithoutCri)?;
+        let repair = async {
+            let containers = loop {
+                match Api::new(&self.cri).containers().await {
+                    Ok(containers) => break containers,
+                    Err(_) => sleep(STARTING_PERIOD).await,
+                }
+            };
+            recovery::remove(&self.paths.socket, &recovery::duplicates(containers)).await
+        };
+        let outcome = tokio::select! {
+            outcome = timeout(REPAIR_TIMEOUT, repair) => outcome.unwrap_or(Ok(())),
+            () = process.ended() => Err(ContainerdError::Exited(log_file::fatal_error(&self.paths.log))),
+        };
+        process.terminate().await;
+        outcome
     }
 }

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal};
 use tokio::time::timeout;
 
 use super::entries;
-use crate::containerd::Process;
+use crate::containerd::{Process, same_file};
 
 /// A process that waits for a disk or a network may not end at all.
 const END_LIMIT: Duration = Duration::from_secs(30);
@@ -53,11 +53,6 @@ fn look(folder: &Path) -> Vec<Seen> {
         })
     };
     entries("/proc").filter_map(one).collect()
-}
-
-fn same_file(a: &Path, b: &Path) -> bool {
-    let identity = |path| rustix::fs::stat(path).map(|file| (file.st_dev, file.st_ino));
-    identity(a).is_ok_and(|a| Ok(a) == identity(b))
 }
 
 /// The runtime's processes, then their descendants.

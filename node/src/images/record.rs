@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,13 @@ impl Stamp {
             modified_nanoseconds,
         })
     }
+
+    /// Whether the file was written to within `period`, and so may not be complete.
+    pub(super) fn is_younger_than(self, period: Duration) -> bool {
+        let modified = UNIX_EPOCH + Duration::from_nanos(self.modified_nanoseconds);
+        let age = SystemTime::now().duration_since(modified);
+        age.is_ok_and(|age| age < period)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,18 +56,17 @@ pub(super) struct Record {
 impl Record {
     /// A record that is missing or unreadable only means that archives are imported again.
     pub(super) fn load(path: &Path) -> Record {
-        std::fs::read(path)
-            .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            .unwrap_or_default()
+        let bytes = std::fs::read(path).unwrap_or_default();
+        let mut record: Record = serde_json::from_slice(&bytes).unwrap_or_default();
+        // With containerd 2, version 0.2.0 recorded no names.
+        record.archives.retain(|_, entry| !entry.images.is_empty());
+        record
     }
 
     pub(super) fn save(&self, path: &Path) -> Result<(), ImageError> {
-        let new = path.with_extension("new");
         let bytes = serde_json::to_vec(self).expect("a map of strings is valid JSON");
-        std::fs::write(&new, bytes)
-            .map_err(|source| ImageError::file("cannot write", &new, source))?;
-        std::fs::rename(&new, path).map_err(|source| ImageError::file("cannot write", path, source))
+        atomic_file::write(path, bytes, 0o644)
+            .map_err(|error| ImageError::file("cannot write", path, error.source))
     }
 
     /// Whether an archive is unchanged and all that came out of it is still there.

@@ -31,7 +31,8 @@ impl Backoff {
 
     /// Until when to hold back after an event at `event`; None if it need not be held back.
     pub(crate) fn until(&self, event: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        if self.expired(event) {
+        // An event in the future means that the clock was set back.
+        if self.expired(event) || event > now + INITIAL {
             return None;
         }
         let until = event + self.delay;
@@ -90,5 +91,6 @@ mod tests {
         let backoff = Backoff::next(None, at(0), at(100));
         assert_eq!(backoff.until(at(105), at(106)), Some(at(115)));
         assert_eq!(backoff.until(at(105), at(115)), None);
+        assert_eq!(backoff.until(at(105), at(5)), None, "the clock went back");
     }
 }

@@ -37,6 +37,7 @@ pub(crate) fn decide(pod: &Pod, observed: &Observed, now: Timestamp) -> Vec<Acti
             }
         }
     }
+    actions.extend(stop_sandboxes(&observed.sandboxes[1..], observed));
     actions.extend(garbage(observed));
     actions
 }
@@ -68,15 +69,16 @@ fn replace_sandbox(pod: &Pod, observed: &Observed) -> Vec<Action> {
             )
         })
         .collect();
-    actions.extend(
-        observed
-            .sandboxes
-            .iter()
-            .filter(|s| s.ready)
-            .map(|s| Action::StopSandbox { id: s.id.clone() }),
-    );
+    actions.extend(stop_sandboxes(&observed.sandboxes, observed));
     actions.push(Action::CreateSandbox { attempt });
     actions
+}
+
+/// Dead sandboxes are stopped too, as by the kubelet: only that gives their addresses back.
+fn stop_sandboxes(sandboxes: &[Sandbox], observed: &Observed) -> Vec<Action> {
+    let is_left = |s: &&Sandbox| s.ready || !observed.stopped.contains(&s.id);
+    let stop = |s: &Sandbox| Action::StopSandbox { id: s.id.clone() };
+    sandboxes.iter().filter(is_left).map(stop).collect()
 }
 
 /// Whether a new sandbox would have a container to hold.

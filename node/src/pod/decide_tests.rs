@@ -105,8 +105,19 @@ fn sandbox_first() {
     lost.sandboxes[0].ready = false;
     assert_eq!(
         text(&decide(&p, &lost, at(1))),
-        "kill a (Pod sandbox changed, it will be killed and re-created.); sandbox 1"
+        "kill a (Pod sandbox changed, it will be killed and re-created.); stop s; sandbox 1"
     );
+    let mut rebooted = observed(&["a 255"]);
+    rebooted.sandboxes[0].ready = false;
+    assert_eq!(text(&decide(&p, &rebooted, at(1))), "stop s; sandbox 1");
+    let new = Sandbox {
+        id: "new".into(),
+        ..sandbox(true)
+    };
+    rebooted.sandboxes.insert(0, new);
+    assert_eq!(text(&decide(&p, &rebooted, at(1))), "start a 1; stop s");
+    rebooted.stopped.insert("s".into());
+    assert_eq!(text(&decide(&p, &rebooted, at(1))), "start a 1");
     let mut done = observed(&["a 0"]);
     done.sandboxes[0].ready = false;
     let never = pod(json!({"restartPolicy": "Never", "containers": [{"name": "a"}]}));

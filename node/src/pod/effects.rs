@@ -58,7 +58,9 @@ impl Worker {
             acted |= match step {
                 Action::CreateSandbox { attempt } => self.create_sandbox(pod, attempt).await,
                 Action::StopSandbox { id } => {
-                    self.report_result("stop the sandbox", self.shared.cri.stop_sandbox(&id).await)
+                    let stopped = self.shared.cri.stop_sandbox(&id).await;
+                    self.report_result("stop the sandbox", stopped)
+                        && self.observed.stopped.insert(id)
                 }
                 Action::RemoveSandbox { id } => self.report_result(
                     "remove the sandbox",

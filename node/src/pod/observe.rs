@@ -1,14 +1,18 @@
 //! Looks at a pod in the runtime: its sandboxes and containers, newest first. What cannot change any more is asked once.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::Path;
 
 use k8s_cri::v1 as cri;
+use k8s_openapi::jiff::Timestamp;
 
 use super::observed::{Container, Sandbox, State};
 use crate::cri::Cri;
 use crate::labels;
 
+/// The exit code of a container that somebody removed while it ran, as the kubelet's.
+const REMOVED_EXIT_CODE: i32 = 137;
 /// The longest termination message, in bytes, as the kubelet's.
 const MESSAGE_LIMIT: u64 = 4096;
 /// The longest termination message out of a log, in bytes.
@@ -24,6 +28,8 @@ pub(crate) struct Observer {
     dead: HashMap<String, Container>,
     /// Sandboxes that were seen with an address, by id: the runtime forgets it when they stop.
     sandboxes: HashMap<String, Sandbox>,
+    /// The newest container of each name that has run.
+    newest: HashMap<String, Container>,
 }
 
 impl Observer {
@@ -33,6 +39,7 @@ impl Observer {
             uid: uid.to_string(),
             dead: HashMap::new(),
             sandboxes: HashMap::new(),
+            newest: HashMap::new(),
         }
     }
 
@@ -40,20 +47,25 @@ impl Observer {
     pub(crate) async fn observe(
         &mut self,
     ) -> Result<(Vec<Sandbox>, Vec<Container>), tonic::Status> {
+        let is_complete = self.cri.gate().lists_are_complete();
         let uid = self.uid.clone();
         let selector = [(labels::POD_UID, uid.as_str())];
         let mut listed = self.cri.list_sandboxes(&selector).await?;
-        listed.sort_by_key(|s| std::cmp::Reverse(s.created_at));
+        // Attempts come before times: the clock may have been set back.
+        listed.sort_by_key(|s| Reverse((s.metadata.as_ref().map(|m| m.attempt), s.created_at)));
         let mut sandboxes = Vec::with_capacity(listed.len());
         for item in &listed {
             sandboxes.push(self.sandbox(item).await?);
         }
-        let mut items = self.cri.list_containers(&selector).await?;
-        items.sort_by_key(|c| std::cmp::Reverse(c.created_at));
+        let items = self.cri.list_containers(&selector).await?;
         let mut containers = Vec::with_capacity(items.len());
         for item in &items {
             containers.extend(self.container(item).await?);
         }
+        if is_complete && self.cri.gate().lists_are_complete() {
+            add_removed(&mut self.newest, &mut containers, Timestamp::now());
+        }
+        containers.sort_by_key(|c| Reverse((c.restart_count, c.created_at)));
         self.dead.retain(|id, _| items.iter().any(|c| c.id == *id));
         self.sandboxes
             .retain(|id, _| listed.iter().any(|s| s.id == *id));
@@ -111,6 +123,34 @@ impl Observer {
     }
 }
 
+/// A container that somebody removed from the runtime counts as exited until its successor is there. Otherwise its restart count
+/// would begin again, and one that must not be restarted would run twice.
+fn add_removed(
+    newest: &mut HashMap<String, Container>,
+    listed: &mut Vec<Container>,
+    now: Timestamp,
+) {
+    for container in listed.iter().filter(|c| c.state != State::Created) {
+        let known = newest.get(&container.name);
+        if known.is_none_or(|known| known.restart_count <= container.restart_count) {
+            newest.insert(container.name.clone(), container.clone());
+        }
+    }
+    for known in newest.values_mut() {
+        if listed.iter().any(|c| c.id == known.id) {
+            continue;
+        }
+        if known.state != State::Exited {
+            known.state = State::Exited;
+            known.exit_code = REMOVED_EXIT_CODE;
+            known.finished_at = i64::try_from(now.as_nanosecond()).unwrap_or_default();
+            known.reason = "ContainerStatusUnknown".into();
+            known.message = "The container was removed from the runtime while it ran".into();
+        }
+        listed.push(known.clone());
+    }
+}
+
 /// What the container wrote down before it ended, or the end of its log if it may stand in.
 fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
     let place = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
@@ -136,4 +176,39 @@ fn read_limited(path: &Path) -> String {
         let _ = file.take(MESSAGE_LIMIT).read_to_end(&mut data);
     }
     String::from_utf8_lossy(&data).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each listing has the containers `a` as `RESTART_COUNT STATE`; what the pod is seen to have after the last one.
+    fn check(listings: &[&[(u32, State)]], expected: &str) {
+        let (mut newest, mut listed) = (HashMap::new(), Vec::new());
+        for listing in listings {
+            let container = |&(restart_count, state): &(u32, State)| Container {
+                id: format!("{restart_count}"),
+                restart_count,
+                state,
+                ..Container::from_cri(&Default::default(), "s")
+            };
+            listed = listing.iter().map(container).collect();
+            add_removed(&mut newest, &mut listed, Timestamp::UNIX_EPOCH);
+        }
+        let text = |c: &Container| format!("{} {:?} {}", c.id, c.state, c.exit_code);
+        let seen: Vec<String> = listed.iter().map(text).collect();
+        assert_eq!(seen.join(", "), expected);
+    }
+
+    #[test]
+    fn a_removed_container_counts_until_its_successor_has_run() {
+        use State::{Created, Exited, Running};
+        check(&[&[(0, Running)], &[]], "0 Exited 137");
+        check(&[&[(0, Exited)], &[], &[]], "0 Exited 0");
+        check(&[&[(0, Created)], &[]], "");
+        check(&[&[(0, Running)], &[], &[(1, Running)]], "1 Running 0");
+        check(&[&[(0, Running)], &[], &[(0, Running)]], "0 Running 0");
+        let both = [(0, Exited), (1, Running)];
+        check(&[&both, &[(0, Exited)]], "0 Exited 0, 1 Exited 137");
+    }
 }

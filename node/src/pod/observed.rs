@@ -156,6 +156,8 @@ pub(crate) struct Observed {
     pub(crate) resize: Resize,
     /// Ids of containers that were ended for a change in their definition: others follow them, whatever the pod's policy.
     pub(crate) replaced: BTreeSet<String>,
+    /// Ids of sandboxes that this worker has stopped. One that died by itself still has its address.
+    pub(crate) stopped: BTreeSet<String>,
     /// Whether its runtime makes read-only what is mounted below a read-only volume.
     pub(crate) recursive_read_only: bool,
     /// The pod was told to end, and for good (deadline, deletion); nothing is started any more.

@@ -56,7 +56,9 @@ pub(crate) fn generate(
     let init = statuses(spec::init_containers(pod), Place::Init);
     let ordinary = statuses(spec::containers(pod), Place::Ordinary);
     let ephemeral = statuses(&ephemeral::containers(pod), Place::Ephemeral);
-    let still_running = observed.running().next().is_some();
+    // The sandbox counts too: whoever sees the final phase may reuse the pod's address and delete its volumes.
+    let still_running =
+        observed.running().next().is_some() || observed.sandboxes.iter().any(|s| s.ready);
     let ended = observed.finished
         || ((observed.terminating || observed.failure.is_some()) && !still_running);
     let phase = match phase::phase(pod, &init, &ordinary, ended) {

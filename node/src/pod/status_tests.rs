@@ -201,7 +201,8 @@ fn a_pod_has_not_failed_while_something_of_it_runs() {
         host_ips: Vec::new(),
         runtime_name: String::new(),
     };
-    let mut phase = |state| {
+    let mut phase = |state, sandbox_is_ready| {
+        seen.sandboxes[0].ready = sandbox_is_ready;
         seen.containers[0].state = state;
         let before = PodStatus {
             phase: Some("Running".into()),
@@ -213,9 +214,16 @@ fn a_pod_has_not_failed_while_something_of_it_runs() {
             status.reason.unwrap_or_default(),
         )
     };
-    assert_eq!(phase(State::Running), ("Running".into(), String::new()));
     assert_eq!(
-        phase(State::Exited),
+        phase(State::Running, true),
+        ("Running".into(), String::new())
+    );
+    assert_eq!(
+        phase(State::Exited, true),
+        ("Running".into(), String::new())
+    );
+    assert_eq!(
+        phase(State::Exited, false),
         ("Failed".into(), "DeadlineExceeded".into())
     );
 }
@@ -249,6 +257,7 @@ fn a_refused_pod_stays_as_it_is() {
 fn completed() {
     let mut seen = observed(vec![container("a", State::Exited, 0)]);
     seen.finished = true;
+    seen.sandboxes[0].ready = false;
     check(
         json!({"restartPolicy": "Never", "containers": [{"name": "a"}]}),
         &seen,
@@ -265,14 +274,16 @@ fn completed() {
 
 #[test]
 fn failed_init_fails_the_pod() {
+    let mut seen = observed(vec![container("i", State::Exited, 2)]);
+    seen.sandboxes[0].ready = false;
     check(
         json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}),
-        &observed(vec![container("i", State::Exited, 2)]),
+        &seen,
         expect![[r#"
             Failed 10.42.0.2
             i terminated Error ready=false started=false
             a waiting PodInitializing ready=false started=false
-            PodReadyToStartContainers=True - -
+            PodReadyToStartContainers=False - -
             Initialized=False ContainersNotInitialized containers with incomplete status: [i]
             Ready=False PodFailed -
             ContainersReady=False PodFailed -

@@ -1,7 +1,6 @@
 //! The end of a pod: containers, sandbox, volumes, last status, and for a deleted pod the object itself.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -9,7 +8,7 @@ use k8s_openapi::jiff;
 use kube::api::{Api, DeleteParams, Preconditions};
 
 use super::kill::{Killer, failure};
-use super::observed::{Container, State};
+use super::observed::Container;
 use super::spec;
 use super::worker::{Desired, Next, Worker};
 use crate::allocation::with;
@@ -19,14 +18,8 @@ use crate::api;
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
 /// The longest wait before a pod that does not end is told so again, as the kubelet's.
 const LAST_RETRY: SignedDuration = SignedDuration::from_secs(10);
-
-/// Waits before further tries to remove the sandbox of a pod that is gone.
-const REMOVAL_RETRIES: [Duration; 4] = [
-    Duration::from_secs(2),
-    Duration::from_secs(10),
-    Duration::from_secs(60),
-    Duration::from_secs(600),
-];
+/// The longest wait before volumes are unmounted again. The kubelet's is two minutes; a StatefulSet's next pod waits for this.
+const LAST_CLEAN_UP_RETRY: SignedDuration = SignedDuration::from_secs(32);
 
 /// When to try again to end a pod that the runtime could not stop. Another wish of the API's does not wait for it.
 pub(super) struct KillRetry {
@@ -91,8 +84,8 @@ impl Worker {
                 return Next::Again;
             }
         }
-        if !self.clean_up(pod).await {
-            return Next::Wait(Some(Timestamp::now() + RETRY));
+        if let Err(retry_at) = self.clean_up(pod).await {
+            return Next::Wait(Some(retry_at));
         }
         if !desired.gone {
             self.observed.finished = true;
@@ -122,8 +115,8 @@ impl Worker {
         if !self.stop_all(pod, grace, false).await {
             return self.kill_later();
         }
-        if !self.clean_up(pod).await {
-            return Next::Wait(Some(Timestamp::now() + RETRY));
+        if let Err(retry_at) = self.clean_up(pod).await {
+            return Next::Wait(Some(retry_at));
         }
         self.observed.finished = true;
         self.report(pod, Timestamp::now());
@@ -166,12 +159,12 @@ impl Worker {
             return false;
         }
         self.kill_retry = None;
-        self.look().await
-            && !self
-                .observed
-                .containers
-                .iter()
-                .any(|c| matches!(c.state, State::Running | State::Unknown))
+        let is_stopped = self.look().await && self.observed.running().next().is_none();
+        if is_stopped && !gone && !self.observed.terminating {
+            // The final phase does not wait for the volumes.
+            self.report(pod, Timestamp::now());
+        }
+        is_stopped
     }
 
     /// Says what did not stop, and waits longer each time.
@@ -243,8 +236,11 @@ impl Worker {
         killer.all(&left, grace).await
     }
 
-    /// Gives back what the pod used; false if it must be tried again.
-    async fn clean_up(&mut self, pod: &Pod) -> bool {
+    /// Gives back what the pod used; or says when to try again.
+    async fn clean_up(&mut self, pod: &Pod) -> Result<(), Timestamp> {
+        if let Some((at, _)) = self.clean_up_retry.filter(|(at, _)| *at > Timestamp::now()) {
+            return Err(at);
+        }
         let uid = spec::uid(pod);
         self.shared.host_ports.remove(uid);
         self.shared.pod_places.remove(uid);
@@ -263,11 +259,15 @@ impl Worker {
         match cleared {
             Ok(()) => {
                 self.shared.user_ids.release(uid);
-                true
+                Ok(())
             }
             Err(error) => {
-                tracing::warn!(error, "cannot clean up the pod's volumes");
-                false
+                let delay = self.clean_up_retry.map_or(RETRY, |(_, last)| last * 2);
+                let delay = delay.min(LAST_CLEAN_UP_RETRY);
+                tracing::warn!(error, retry_in = ?delay, "cannot clean up the pod's volumes");
+                let at = Timestamp::now() + delay;
+                self.clean_up_retry = Some((at, delay));
+                Err(at)
             }
         }
     }
@@ -296,12 +296,9 @@ impl Worker {
             self.remove_container(pod, &container.id).await;
         }
         for sandbox in &self.observed.sandboxes {
-            if self.shared.cri.remove_sandbox(&sandbox.id).await.is_err() {
-                let (cri, id) = (self.shared.cri.clone(), sandbox.id.clone());
-                tokio::spawn(try_again(move || {
-                    let (cri, id) = (cri.clone(), id.clone());
-                    async move { cri.remove_sandbox(&id).await }
-                }));
+            // The runtime refuses while a container starts. The next listing finds what is left.
+            if let Err(error) = self.shared.cri.remove_sandbox(&sandbox.id).await {
+                tracing::debug!(%error, "cannot remove a stopped sandbox");
             }
         }
         let logs = crate::sandbox_config::log_directory(
@@ -313,37 +310,9 @@ impl Worker {
     }
 }
 
-/// The runtime refuses to remove a sandbox while a container in it starts, also when nobody waits for that any more.
-async fn try_again<F>(mut remove: impl FnMut() -> F)
-where
-    F: Future<Output = Result<(), tonic::Status>>,
-{
-    let mut last = None;
-    for wait in REMOVAL_RETRIES {
-        tokio::time::sleep(wait).await;
-        match remove().await {
-            Ok(()) => return,
-            Err(error) => last = Some(error),
-        }
-    }
-    tracing::warn!(error = ?last, "cannot remove a stopped sandbox");
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_sandbox_goes_once_the_runtime_lets_it() {
-        let mut tries = 0;
-        try_again(|| {
-            tries += 1;
-            let starting = || tonic::Status::unknown("container is in starting state");
-            std::future::ready(if tries == 3 { Ok(()) } else { Err(starting()) })
-        })
-        .await;
-        assert_eq!(tries, 3);
-    }
 
     #[test]
     fn what_is_said_of_a_pod_that_does_not_end() {

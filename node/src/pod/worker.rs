@@ -85,6 +85,8 @@ pub(crate) struct Worker {
     pub(super) not_before: BTreeMap<String, Timestamp>,
     /// When to end the pod again that the runtime could not stop.
     pub(super) kill_retry: Option<KillRetry>,
+    /// When volumes that could not be unmounted are tried again, and how long was waited for that.
+    pub(super) clean_up_retry: Option<(Timestamp, SignedDuration)>,
     /// When resources that could not be set may be tried again.
     pub(super) resize_at: Option<Timestamp>,
     /// Crash holds already told of, by container.
@@ -116,6 +118,7 @@ impl Worker {
             isolation: None,
             not_before: BTreeMap::new(),
             kill_retry: None,
+            clean_up_retry: None,
             resize_at: None,
             held: BTreeMap::new(),
             retry: None,
@@ -170,6 +173,8 @@ impl Worker {
                     self.retry = None;
                     // What failed for want of the object may be tried at once.
                     self.not_before.clear();
+                    // A step of the clock wakes this way too, and leaves no time meaningful.
+                    (self.kill_retry, self.clean_up_retry, self.resize_at) = (None, None, None);
                 }
                 () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
             }
@@ -180,13 +185,15 @@ impl Worker {
     pub(super) async fn look(&mut self) -> bool {
         match self.observer.observe().await {
             Ok((sandboxes, containers)) => {
+                let is_there = |id: &String| sandboxes.iter().any(|s| s.id == *id);
+                self.observed.stopped.retain(is_there);
                 self.observed.sandboxes = sandboxes;
                 self.observed.containers = containers;
                 self.observed.probes = self.probes.results();
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "the container runtime does not answer");
+                tracing::debug!(%error, "the container runtime does not answer");
                 false
             }
         }

@@ -4,7 +4,6 @@
 //! An image that nobody pulled through the agent was put here by the node's owner, and is for all.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use k8s_cri::v1::Image;
@@ -17,6 +16,8 @@ use crate::keyring::{Credential, repository};
 
 /// Credentials remembered for one name of an image: more are checked again by the registry.
 const MOST_SHOWN: usize = 100;
+/// Wait after the runtime did not respond.
+const RUNTIME_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Credentials that the registry has taken, without the password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +55,32 @@ pub(crate) struct PullRecords {
     state: Mutex<State>,
 }
 
+/// A pull that is under way. Its note is taken back when it is dropped, however the pull ends, as in the kubelet.
+pub(super) struct Intent<'a> {
+    records: &'a PullRecords,
+    image: &'a str,
+}
+
+impl Intent<'_> {
+    /// The pull has brought the image, with the credentials that the registry took.
+    pub(super) fn pulled(self, found: &Image, credential: Option<&Credential>) {
+        let (records, image) = (self.records, self.image);
+        let allowed = records.allow(&mut records.state.lock(), image, &found.id, credential);
+        if let Err(error) = allowed {
+            tracing::warn!(%error, image, "cannot keep who may use an image");
+            // Without a record only the note keeps others from using the image.
+            std::mem::forget(self);
+        }
+    }
+}
+
+impl Drop for Intent<'_> {
+    fn drop(&mut self) {
+        let records = self.records;
+        records.forget_pull(&mut records.state.lock(), self.image);
+    }
+}
+
 impl PullRecords {
     /// Takes up the records of earlier runs of the agent, and asks the runtime what has changed since.
     pub(crate) async fn open(directory: &Path, cri: &Cri) -> PullRecords {
@@ -62,8 +89,14 @@ impl PullRecords {
         let records = PullRecords::read(directory, present.as_ref());
         let cut_off: Vec<String> = records.state.lock().pulling.keys().cloned().collect();
         for image in cut_off {
-            if let Ok(found) = cri.image_status(&image).await {
-                records.resolve(&image, found.as_ref());
+            loop {
+                match cri.image_status(&image).await {
+                    Err(status) if status.code() == tonic::Code::Unavailable => {
+                        tokio::time::sleep(RUNTIME_RETRY).await;
+                    }
+                    Err(_) => break,
+                    Ok(found) => break records.resolve(&image, found.as_ref()),
+                }
             }
         }
         records
@@ -109,26 +142,16 @@ impl PullRecords {
 
     /// An image is about to be pulled. That is written down first: should the agent end before it knows how the pull went, nobody may
     /// take the image for one of the node's owner.
-    pub(super) fn begin(&self, image: &str) -> std::io::Result<()> {
+    pub(super) fn begin<'a>(&'a self, image: &'a str) -> std::io::Result<Intent<'a>> {
         let mut state = self.state.lock();
-        let count = state.pulling.entry(image.into()).or_default();
-        if *count == 0 {
+        if !state.pulling.contains_key(image) {
             write(&self.pulling, image, image.as_bytes())?;
         }
-        *count += 1;
-        Ok(())
-    }
-
-    /// The pull has ended: with the image, and the credentials that the registry took, or without.
-    pub(super) fn end(&self, image: &str, pulled: Option<(&Image, Option<&Credential>)>) {
-        let mut state = self.state.lock();
-        if let Some((found, credential)) = pulled
-            && let Err(error) = self.allow(&mut state, image, &found.id, credential)
-        {
-            tracing::warn!(%error, image, "cannot keep who may use an image");
-            return;
-        }
-        self.forget_pull(&mut state, image);
+        *state.pulling.entry(image.into()).or_default() += 1;
+        Ok(Intent {
+            records: self,
+            image,
+        })
     }
 
     fn forget_pull(&self, state: &mut State, image: &str) {
@@ -144,7 +167,10 @@ impl PullRecords {
     /// Whether a pod with these credentials may use the image that is here; if not, the registry must say so first.
     pub(super) fn allows(&self, image: &str, found: &Image, credentials: &[Credential]) -> bool {
         let mut state = self.state.lock();
-        let Some(record) = state.records.get(&found.id) else {
+        // Only a pull gives an image a digest in a repository. Without one it came from an archive, whatever pull was cut off.
+        let record = state.records.get(&found.id);
+        let record = record.filter(|r| !r.access.is_empty() || !found.repo_digests.is_empty());
+        let Some(record) = record else {
             let names = found.repo_tags.iter().chain(&found.repo_digests);
             let mut names = names.map(String::as_str).chain([image]);
             return !names.any(|name| state.pulling.contains_key(name));
@@ -214,7 +240,9 @@ fn file_name(name: &str) -> String {
 
 fn files(directory: &Path) -> Vec<Vec<u8>> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    // Drafts that a crash left have an extension.
     entries
+        .filter(|e| e.path().extension().is_none())
         .filter_map(|e| std::fs::read(e.path()).ok())
         .collect()
 }
@@ -222,12 +250,7 @@ fn files(directory: &Path) -> Vec<Vec<u8>> {
 fn write(directory: &Path, name: &str, content: &[u8]) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
     let path = directory.join(file_name(name));
-    let new = path.with_extension("new");
-    let mut file = std::fs::File::create(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    std::fs::rename(new, path)?;
-    std::fs::File::open(directory)?.sync_all()
+    Ok(atomic_file::write(&path, content, 0o644)?)
 }
 
 #[cfg(test)]
@@ -245,6 +268,7 @@ mod tests {
     fn image(id: &str) -> Image {
         Image {
             id: id.into(),
+            repo_digests: vec![format!("r/x@{id}")],
             ..Default::default()
         }
     }
@@ -262,11 +286,10 @@ mod tests {
             may(&records, "loaded:1", &image("loaded"), &[]),
             "the owner's"
         );
-        records.begin("r/x:1").expect("noted");
+        let intent = records.begin("r/x:1").expect("noted");
         assert!(!may(&records, "r/x:1", &private, &[]), "not known yet");
-        records.end("r/x:1", Some((&private, Some(&alice))));
-        records.begin("r/y:1").expect("noted");
-        records.end("r/y:1", Some((&public, None)));
+        intent.pulled(&private, Some(&alice));
+        records.begin("r/y:1").expect("noted").pulled(&public, None);
         let check = |records: &PullRecords| {
             assert!(may(
                 records,
@@ -296,9 +319,9 @@ mod tests {
     fn a_pull_that_was_cut_off_leaves_nothing_open() {
         let directory = tempfile::tempdir().expect("a directory");
         let records = PullRecords::read(directory.path(), None);
-        records.begin("r/x:1").expect("noted");
-        records.begin("r/x:1").expect("noted");
-        records.end("r/x:1", None);
+        // As when the agent is killed.
+        std::mem::forget(records.begin("r/x:1").expect("noted"));
+        drop(records.begin("r/x:1").expect("noted"));
         let restarted = PullRecords::read(directory.path(), None);
         assert!(!restarted.allows("r/x:1", &image("i"), &[]));
         let named = Image {
@@ -306,15 +329,44 @@ mod tests {
             ..image("i")
         };
         assert!(!restarted.allows("i", &named, &[]));
-        restarted.begin("r/x:1").expect("noted");
-        restarted.end("r/x:1", None);
+        drop(restarted.begin("r/x:1").expect("noted"));
         assert!(!restarted.allows("r/x:1", &image("i"), &[]), "by trying");
         restarted.resolve("r/x:1", Some(&image("i")));
         assert!(!restarted.allows("r/x:1", &image("i"), &[]));
         assert!(!PullRecords::read(directory.path(), None).allows("other", &image("i"), &[]));
-        restarted.begin("r/y:1").expect("noted");
+        std::mem::forget(restarted.begin("r/y:1").expect("noted"));
         let again = PullRecords::read(directory.path(), None);
         again.resolve("r/y:1", None);
         assert!(again.allows("r/y:1", &image("j"), &[]), "never got here");
+    }
+
+    #[test]
+    fn no_end_of_a_pull_locks_an_image_from_an_archive() {
+        let imported = Image {
+            repo_digests: Vec::new(),
+            ..image("i")
+        };
+        let cancelled = |records: &PullRecords| drop(records.begin("r/x:1"));
+        let killed = |records: &PullRecords| {
+            std::mem::forget(records.begin("r/x:1"));
+            records.resolve("r/x:1", Some(&image("i")));
+        };
+        let unwritable = |records: &PullRecords| {
+            std::fs::write(&records.pulling, "").expect("a file in the directory's place");
+            assert!(records.begin("r/x:1").is_err());
+        };
+        let half_noted = |records: &PullRecords| {
+            std::fs::create_dir(&records.pulling).expect("a directory");
+            std::fs::write(records.pulling.join("0.new"), "r/x:1").expect("a draft");
+        };
+        let ends: [fn(&PullRecords); 4] = [cancelled, killed, unwritable, half_noted];
+        for (number, end) in ends.into_iter().enumerate() {
+            let directory = tempfile::tempdir().expect("a directory");
+            let records = PullRecords::read(directory.path(), None);
+            end(&records);
+            for records in [records, PullRecords::read(directory.path(), None)] {
+                assert!(records.allows("r/x:1", &imported, &[]), "end {number}");
+            }
+        }
     }
 }

@@ -1,0 +1,86 @@
+//! What a containerd was started from: configuration, programs and environment. The process carries it in an environment variable,
+//! so any later agent can ask the kernel whether it is outdated.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+
+use super::config::MachineFacts;
+
+pub(super) const VARIABLE: &str = "XEBEC_CONTAINERD_FINGERPRINT";
+/// The variables that decide how containerd reaches registries.
+const REGISTRY_VARIABLES: [&str; 8] = [
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
+
+/// `PART=HASH` for each part, with commas between them. The default one is outdated in every part.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Fingerprint(pub(super) String);
+
+impl Fingerprint {
+    /// Of a containerd that would be started now.
+    pub(super) fn wanted(config: &str, facts: &MachineFacts) -> Fingerprint {
+        let environment = REGISTRY_VARIABLES.map(std::env::var_os);
+        Fingerprint::of_parts([
+            ("configuration", config.to_owned()),
+            ("binary", identity(&facts.containerd)),
+            ("shim", identity(&facts.shim)),
+            ("environment", format!("{environment:?}")),
+        ])
+    }
+
+    fn of_parts<const N: usize>(parts: [(&str, String); N]) -> Fingerprint {
+        let hash = |text: String| hex::encode(&Sha256::digest(text.as_bytes())[..8]);
+        let parts = parts.map(|(part, text)| format!("{part}={}", hash(text)));
+        Fingerprint(parts.join(","))
+    }
+
+    /// Of a running containerd.
+    pub(super) fn of_process(pid: i32) -> Fingerprint {
+        let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let environment = String::from_utf8_lossy(&environment);
+        let mut variables = environment.split('\0');
+        let value = variables.find_map(|one| one.strip_prefix(VARIABLE)?.strip_prefix('='));
+        Fingerprint(value.unwrap_or_default().to_owned())
+    }
+
+    /// The names of the parts that `running` has otherwise.
+    pub(super) fn changes_since(&self, running: &Fingerprint) -> Vec<&str> {
+        let is_new = |part: &&str| !running.0.split(',').any(|old| old == *part);
+        let changed = self.0.split(',').filter(is_new);
+        changed.filter_map(|part| part.split('=').next()).collect()
+    }
+}
+
+/// Packages keep a file's old time of modification, and a file that is overwritten keeps its inode; one of these changes in any case.
+fn identity(program: &Path) -> String {
+    let file = std::fs::metadata(program).ok();
+    let file = file.map(|file| (file.ino(), file.size(), file.mtime(), file.mtime_nsec()));
+    format!("{} {file:?}", program.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_named() {
+        let of = |a: &str, b: &str| Fingerprint::of_parts([("a", a.into()), ("b", b.into())]);
+        for (running, changes) in [
+            (of("1", "2"), ""),
+            (of("0", "2"), "a"),
+            (of("2", "1"), "a b"),
+            (Fingerprint::default(), "a b"),
+        ] {
+            assert_eq!(of("1", "2").changes_since(&running).join(" "), changes);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! A little disk space and a few inodes that are kept for containerd, and given to it piece by piece when the disk is full.
+//!
+//! containerd must write a file to load a container, and to report that one has exited. Without that the pod that filled the disk
+//! could never be deleted.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+const FILES: u64 = 64;
+const FILE_BYTES: u64 = 64 << 10;
+/// Whatever fills the disk may take a piece before containerd does; then there is another.
+const FILES_IN_A_PIECE: usize = 4;
+
+#[derive(Debug, Clone)]
+pub(super) struct Reserve(pub(super) PathBuf);
+
+impl Reserve {
+    /// Whether the disk has room for the reserve so many times.
+    fn fits(&self, times: u64) -> bool {
+        let Ok(disk) = statvfs(self.0.parent().unwrap_or(Path::new("/"))) else {
+            return true;
+        };
+        // Some filesystems count no inodes.
+        let has_inodes = disk.f_files == 0 || disk.f_favail >= times * FILES;
+        has_inodes && disk.f_bavail.saturating_mul(disk.f_frsize) >= times * FILES * FILE_BYTES
+    }
+
+    pub(super) fn disk_is_full(&self) -> bool {
+        !self.fits(1)
+    }
+
+    fn file(&self, number: u64) -> PathBuf {
+        self.0.join(number.to_string())
+    }
+
+    /// Takes what is missing, unless the disk is nearly full.
+    pub(super) fn fill(&self) -> io::Result<()> {
+        // The last to be made, and the first to be released.
+        if self.file(FILES - 1).exists() || !self.fits(4) {
+            return Ok(());
+        }
+        std::fs::create_dir_all(&self.0)?;
+        (0..FILES).try_for_each(|number| {
+            let (path, flags) = (self.file(number), FallocateFlags::empty());
+            fallocate(File::create(&path)?, flags, 0, FILE_BYTES)
+                .or_else(|_| std::fs::write(&path, vec![1; FILE_BYTES as usize]))
+        })
+    }
+
+    pub(super) fn release_piece(&self) {
+        let files = (0..FILES).rev().map(|number| self.file(number));
+        let removed = files.filter(|file| std::fs::remove_file(file).is_ok());
+        if removed.take(FILES_IN_A_PIECE).count() > 0 {
+            tracing::info!("the disk is full: released some of containerd's reserve");
+        }
+    }
+}
