@@ -231,6 +231,7 @@ impl Worker {
         if ended || self.observed.failure.is_some() {
             return self.finish(pod).await;
         }
+        let is_complete = self.shared.cri.gate().lists_are_complete();
         if !self.look().await {
             return Next::Wait(Some(now + RUNTIME_RETRY));
         }
@@ -246,6 +247,10 @@ impl Worker {
                 message: message.into(),
             });
             return self.finish(pod).await;
+        }
+        if !is_complete {
+            // A container that is not listed may well run: the status stays as it is.
+            return Next::Wait(Some(now + FIRST_RETRY));
         }
         let sandbox = self.observed.ready_sandbox().cloned();
         self.shared.host_ports.set(pod, sandbox.as_ref());
