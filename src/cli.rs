@@ -100,6 +100,19 @@ pub enum Command {
     /// Write the man pages into a folder.
     #[command(hide = true)]
     Manual { folder: PathBuf },
+    /// Serve the cluster DNS of a node. The node agent runs this.
+    #[command(hide = true, name = node::CLUSTER_DNS_COMMAND)]
+    ClusterDns {
+        /// The directory of the agent that it belongs to.
+        #[arg(long)]
+        agent_dir: PathBuf,
+        /// Domain under which Services have their names.
+        #[arg(long)]
+        cluster_domain: String,
+        /// What is logged.
+        #[arg(long)]
+        log_level: tracing::level_filters::LevelFilter,
+    },
 }
 
 /// Flags of `xebec server`.

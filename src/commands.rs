@@ -4,6 +4,7 @@ mod agent;
 mod certificate;
 mod check;
 mod cluster;
+mod cluster_dns;
 mod halt;
 mod install;
 mod local_master;
@@ -47,6 +48,11 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),
         Command::Upgrade(args) => runtime()?.block_on(upgrade::run(args)),
         Command::Halt(args) => runtime()?.block_on(halt::run(args)),
+        Command::ClusterDns {
+            cluster_domain,
+            log_level,
+            ..
+        } => cluster_dns::run(&cluster_domain, log_level),
         Command::Completion { shell } => manual::completion(shell),
         Command::Manual { folder } => manual::pages(&folder),
     }

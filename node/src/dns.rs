@@ -1,53 +1,49 @@
-//! The cluster DNS, answered by the agent on every node.
+//! The cluster DNS of a node: a small process that outlives the agent, and the agent's side of it (`docs/adr/0066-cluster-dns-process.md`).
 //!
 //! Records follow the Kubernetes DNS specification, version 1.1.0. Questions about other names go to the resolvers
 //! of the host. It must not know pods' containers or the proxy's rules.
 
 mod answer;
 mod cache;
+mod daemon;
+mod feed;
 mod forward;
 mod names;
+mod probe;
+mod process;
 mod records;
 mod server;
 mod socket;
+mod supervisor;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use tokio::net::{TcpListener, UdpSocket};
-use tokio_util::sync::CancellationToken;
-
-use crate::network::ServiceCache;
+pub use daemon::serve_cluster_dns;
 pub(crate) use forward::host_resolv_conf;
+use hickory_proto::rr::Name;
+pub(crate) use process::halt;
+pub(crate) use supervisor::Supervisor;
+
+/// The subcommand with which the agent starts its own binary as the cluster DNS, with the flags `--agent-dir`, `--cluster-domain` and
+/// `--log-level`. A binary that runs an agent must lead it to [`serve_cluster_dns`].
+pub const COMMAND: &str = "cluster-dns";
 
 /// Where the cluster DNS listens and what it answers for.
 #[derive(Debug, Clone)]
-pub struct DnsConfig {
-    /// The address and port, normally the cluster DNS address and port 53. The address may become this node's later
-    /// (see [`crate::network::configure`]).
-    pub listen: SocketAddr,
+pub(crate) struct DnsConfig {
+    /// The cluster DNS address and port 53.
+    pub(crate) listen: SocketAddr,
     /// The cluster's domain, without a final dot.
-    pub cluster_domain: String,
-    /// The host's resolvers: the file is read again for each question that is forwarded if it has changed.
-    pub resolv_conf: PathBuf,
-}
-
-impl DnsConfig {
-    /// The usual settings for a cluster DNS address.
-    pub fn new(cluster_dns: IpAddr) -> DnsConfig {
-        DnsConfig {
-            listen: SocketAddr::new(cluster_dns, 53),
-            cluster_domain: "cluster.local".to_owned(),
-            resolv_conf: host_resolv_conf(),
-        }
-    }
+    pub(crate) cluster_domain: String,
+    /// `DATA_DIR/agent`, by which the process is known as this agent's.
+    pub(crate) agent_dir: PathBuf,
 }
 
 /// Why the cluster DNS cannot answer.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    /// The address is not this node's, or another program has the port.
+    /// No port of the address can be bound.
     #[error("cluster DNS cannot listen on {address} ({protocol}): {source}")]
     Listen {
         /// The address asked for.
@@ -61,43 +57,31 @@ pub enum DnsError {
     /// The cluster domain is not a domain name.
     #[error("cluster domain {0:?} is not a domain name")]
     Domain(String),
+    /// Its sockets are none, as when somebody runs the subcommand by hand.
+    #[error("cluster DNS cannot use the sockets that the node agent gives it")]
+    Start(#[source] std::io::Error),
 }
 
-/// The sockets of the cluster DNS. Where another program has the port, they have others.
-pub(crate) struct Sockets {
-    udp: UdpSocket,
-    tcp: TcpListener,
+fn zone(cluster_domain: &str) -> Result<Name, DnsError> {
+    let zone = Name::from_ascii(cluster_domain);
+    let mut zone = zone.map_err(|_| DnsError::Domain(cluster_domain.to_owned()))?;
+    zone.set_fqdn(true);
+    Ok(zone)
 }
 
-impl Sockets {
-    /// The ports for UDP and TCP.
-    pub(crate) fn ports(&self) -> std::io::Result<(u16, u16)> {
-        Ok((self.udp.local_addr()?.port(), self.tcp.local_addr()?.port()))
-    }
-}
-
-/// Opens the sockets. The address may become this node's later.
-pub(crate) fn listen(config: &DnsConfig) -> Result<Sockets, DnsError> {
-    let failed = |protocol| {
-        let address = config.listen;
-        move |source| DnsError::Listen {
-            address,
-            protocol,
-            source,
-        }
-    };
-    Ok(Sockets {
-        udp: socket::or_elsewhere(config.listen, socket::udp).map_err(failed("UDP"))?,
-        tcp: socket::or_elsewhere(config.listen, socket::tcp).map_err(failed("TCP"))?,
-    })
-}
-
-/// Answers questions until `shutdown`.
-pub(crate) async fn run(
-    cache: Arc<ServiceCache>,
-    config: DnsConfig,
-    sockets: Sockets,
-    shutdown: CancellationToken,
+/// Serves these Services in this process, for tests: their binary has no [`COMMAND`].
+#[cfg(test)]
+pub(crate) async fn serve_here(
+    address: std::net::IpAddr,
+    services: crate::network::Snapshot,
+    stop: tokio_util::sync::CancellationToken,
 ) -> Result<(), DnsError> {
-    server::run(cache, config, sockets, shutdown).await
+    let server = server::Server::new("cluster.local", address, "/dev/null".into())?;
+    for change in services.changes_since(&Default::default()) {
+        server.update(feed::Update::Change(change));
+    }
+    server.update(feed::Update::Serve { known: true });
+    let sockets = socket::Sockets::bind(SocketAddr::new(address, 53))?;
+    let served = std::sync::Arc::new(server).serve(sockets, &stop).await;
+    served.map_err(DnsError::Start)
 }

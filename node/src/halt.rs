@@ -1,4 +1,4 @@
-//! Ends what a stopped agent leaves running on purpose: containers, mounts and the pod network. It touches only what the agent's
+//! Ends what a stopped agent leaves running on purpose: containers, mounts, the cluster DNS and the pod network. It touches only what the agent's
 //! directory shows to be that agent's, since other runtimes may share the machine.
 
 mod processes;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cgroups::{Cgroups, Driver};
 use crate::config::AgentConfig;
-use crate::{logs, network, proxy, sandbox_config, volumes};
+use crate::{dns, logs, network, proxy, sandbox_config, volumes};
 
 /// The file with the address that the agent has put on the loopback device.
 const DNS_ADDRESS: &str = "cluster-dns";
@@ -19,7 +19,7 @@ const USUAL_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 const DATABASE: &str = "containerd/root/io.containerd.metadata.v1.bolt/meta.db";
 const TASKS: &str = "containerd/state/io.containerd.runtime.v2.task/k8s.io";
 /// Where runc and CNI keep something under each container's id.
-const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", "/var/lib/cni/results"];
+const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", network::CNI_RESULTS];
 const ID_LENGTH: usize = 64;
 const UID_LENGTH: usize = 36;
 
@@ -63,6 +63,7 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
         return Ok(());
     };
     processes::end(&agent.join("containerd")).await?;
+    dns::halt(&agent).await;
     let is_known = known(&agent);
     for (name, path) in entries(network::NAMESPACES) {
         if name.starts_with("cni-") && is_known(&name) {

@@ -2,8 +2,11 @@
 //! for beyond what there is.
 
 use std::path::Path;
+use std::time::Duration;
 
 const ROOT: &str = "/proc/sys";
+/// How often they are read.
+const PERIOD: Duration = Duration::from_secs(8);
 
 const SETTINGS: [(&str, i64); 6] = [
     // Memory is counted when it is used: many programs reserve much more.
@@ -22,7 +25,17 @@ const SETTINGS: [(&str, i64); 6] = [
 pub(crate) fn apply() {
     for (name, value) in SETTINGS {
         if let Err(error) = set(Path::new(ROOT), name, value) {
-            tracing::warn!(%error, name, value, "cannot set the kernel");
+            tracing::warn!(%error, name, value, "failed to set a sysctl");
+        }
+    }
+}
+
+/// Sets them again whenever somebody changes them, for ever. What the kernel refuses was logged by [`apply`].
+pub(crate) async fn keep() {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        for (name, value) in SETTINGS {
+            let _ = set(Path::new(ROOT), name, value);
         }
     }
 }
@@ -32,8 +45,9 @@ fn set(root: &Path, name: &str, value: i64) -> std::io::Result<()> {
     if std::fs::read_to_string(&path)?.trim() == value.to_string() {
         return Ok(());
     }
-    tracing::info!(name, value, "setting the kernel");
-    std::fs::write(path, value.to_string())
+    std::fs::write(path, value.to_string())?;
+    tracing::info!(name, value, "set a sysctl");
+    Ok(())
 }
 
 #[cfg(test)]

@@ -67,6 +67,7 @@ pub use config::{
     DEFAULT_PROXY_HEALTHZ_PORT, Identity, NodeTaint, Pem, ProxyMode, Reserve,
 };
 pub use containerd::find_program;
+pub use dns::{COMMAND as CLUSTER_DNS_COMMAND, DnsError, serve_cluster_dns};
 pub use enroll::{
     EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll, key_hash, pem_der,
     pem_key_hash,

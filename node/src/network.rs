@@ -4,17 +4,23 @@
 //! cluster DNS share. It must not know containers or how pods are run. Why pods hang on a bridge whose traffic is
 //! routed all the same is told in `docs/adr/0020-pod-network.md`.
 
+mod as_text;
 mod bridge;
+mod checkpoint;
 mod cni;
 mod conntrack;
 mod firewall;
 mod host;
 pub(crate) mod iptables;
+mod keeper;
+mod netlink;
 mod netns;
 mod nft;
 mod node_routes;
+mod notifications;
 mod program;
 mod removal;
+mod report;
 mod rules;
 mod service_cache;
 mod service_model;
@@ -24,28 +30,32 @@ mod table_watch;
 pub(crate) mod testbed;
 mod trial;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
+pub(crate) use checkpoint::Checkpoint;
 pub(crate) use conntrack::forget_udp_flows;
-pub(crate) use host::check_tools;
 use ipnet::IpNet;
-pub(crate) use netns::{DIRECTORY as NAMESPACES, prepare as prepare_namespaces};
-pub(crate) use nft::apply as apply_nft;
 #[cfg(test)]
-pub(crate) use nft::exists as table_exists;
-pub use node_routes::follow_nodes;
+pub(crate) use keeper::configure;
+pub(crate) use keeper::{keep, keep_cluster_dns};
+pub(crate) use netns::{DIRECTORY as NAMESPACES, prepare as prepare_namespaces};
+pub(crate) use nft::{apply as apply_nft, has_rules as has_nft_rules};
+pub(crate) use node_routes::{Nodes, keep_routes, watch_nodes};
 pub(crate) use program::truncate;
 pub(crate) use removal::remove;
+pub(crate) use report::{POLL_PERIOD, report};
 pub use service_cache::ServiceCache;
 pub use service_model::Protocol;
 #[cfg(test)]
 pub(crate) use service_model::SliceInfo;
 pub(crate) use service_model::{Endpoint, Key, ServiceInfo, ServicePort};
-pub(crate) use service_state::ServiceState;
+pub(crate) use service_state::{Change, ServiceState, Snapshot};
 pub(crate) use table_watch::TableWatch;
-use tokio_util::sync::CancellationToken;
 pub(crate) use trial::missing_modules;
+
+/// Where the runtime's CNI library records the devices of each sandbox.
+pub(crate) const CNI_RESULTS: &str = "/var/lib/cni/results";
 
 /// The name of the bridge that pods hang on.
 pub const BRIDGE: &str = "xebec0";
@@ -63,8 +73,8 @@ pub struct NetworkConfig {
     pub service_cidr: IpNet,
     /// The address of the cluster DNS, which every node carries itself.
     pub cluster_dns: IpAddr,
-    /// Bytes; `None` takes the MTU of the default route's device.
-    pub mtu: Option<u32>,
+    /// [`CNI_RESULTS`], but in tests.
+    pub cni_results: PathBuf,
 }
 
 /// The directory of CNI configuration files, below `DATA_DIR/agent`.
@@ -98,6 +108,20 @@ pub enum NetworkError {
         #[source]
         source: rtnetlink::Error,
     },
+    /// The device that leads to other nodes is down.
+    #[error("the device {0} is down")]
+    LinkDown(String),
+    /// The device that leads to other nodes is up, and connected to nothing.
+    #[error("the device {0} has no carrier")]
+    NoCarrier(String),
+    /// The machine's own routes do not lead to another node.
+    #[error("no route to the node {node} at {address}")]
+    NoRoute {
+        /// Its name.
+        node: String,
+        /// Its InternalIP.
+        address: Ipv4Addr,
+    },
     /// `nft` refused a ruleset.
     #[error("nft refused the {table} ruleset: {reason}")]
     Nft {
@@ -123,49 +147,4 @@ pub enum NetworkError {
         #[source]
         source: std::io::Error,
     },
-}
-
-/// Sets up bridge, addresses, kernel settings, masquerade and the CNI configuration. May be called again at any time.
-///
-/// The CNI file comes last: with it containerd reports the network ready.
-pub async fn configure(config: &NetworkConfig) -> Result<(), NetworkError> {
-    host::check_tools()?;
-    let plan = bridge::Plan::new(config)?;
-    host::configure_kernel()?;
-    let mtu = bridge::apply(&plan).await?;
-    rules::apply(&plan).await?;
-    // The rules have loaded what counts connections.
-    host::raise_connections();
-    firewall::admit(&plan).await;
-    cni::write(&plan, &config.agent_dir, mtu)
-}
-
-/// What the node needs beside a runtime that makes the pods' network itself: the address of the cluster DNS, and routing.
-pub async fn carry_cluster_dns(address: IpAddr) -> Result<(), NetworkError> {
-    host::allow_routing()?;
-    match address {
-        IpAddr::V4(ip) if !ip.is_unspecified() => {
-            bridge::add_cluster_dns(&bridge::connect()?, ip).await
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Puts the node's rules back whenever somebody deletes them, until `shutdown`. A firewall that is installed later gets them, too.
-pub async fn keep_rules(
-    config: NetworkConfig,
-    shutdown: CancellationToken,
-) -> Result<(), NetworkError> {
-    let plan = bridge::Plan::new(&config)?;
-    let (mut table, mut jumps) = (TableWatch::new()?, iptables::RuleWatch::new());
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            () = table.gone(rules::WATCHED_TABLE) => {}
-            () = jumps.gone(&firewall::JUMPS) => {}
-        }
-        tracing::warn!("rules of the pod network are missing; putting them back");
-        rules::apply(&plan).await?;
-        firewall::admit(&plan).await;
-    }
 }

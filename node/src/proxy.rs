@@ -13,21 +13,25 @@ mod kernel_tests;
 mod nftables;
 mod plan;
 mod service_health;
+mod start;
 mod udp;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ::health::Check;
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::ProxyMode;
 use crate::events::Recorder;
-use crate::network::{NetworkError, Protocol, ServiceCache};
+use crate::network::{Protocol, ServiceCache};
 use crate::node::OwnNode;
+pub(crate) use apply::run;
 pub(crate) use firewall::remove_rules;
 pub(crate) use health::{Health, router as health_router};
+pub(crate) use start::Saved;
 
 /// What the proxy must know of this node and the cluster.
 #[derive(Debug, Clone)]
@@ -40,12 +44,12 @@ pub struct ProxyConfig {
     pub cluster_cidr: IpNet,
     /// The addresses of Services: those that belong to no Service are rejected.
     pub service_cidr: IpNet,
-    /// The cluster DNS, answered by the agent itself: it gets no rule.
+    /// The cluster DNS, which each node serves itself: it gets no rule.
     pub cluster_dns: IpAddr,
 }
 
 /// A port of the node that leads to a pod (`hostPort`).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HostPort {
     /// The node's address, or `None` for all of them.
     pub host_ip: Option<IpAddr>,
@@ -59,24 +63,16 @@ pub struct HostPort {
     pub container_port: u16,
 }
 
-/// Why the proxy cannot work.
-#[derive(Debug, thiserror::Error)]
-pub enum ProxyError {
-    /// `--proxy-mode iptables` was asked for, and nothing there can do it.
-    #[error("proxy mode iptables needs iptables: install it with `apt-get install iptables`")]
-    NoIptables,
-    /// The network's own error.
-    #[error(transparent)]
-    Network(#[from] NetworkError),
-}
-
 /// What the proxy follows, and whom it tells.
 pub(crate) struct Surroundings {
     pub(crate) services: Arc<ServiceCache>,
+    /// The checkpoint of the former run.
+    pub(crate) saved: Option<Saved>,
     /// What the pods on this node ask for.
     pub(crate) host_ports: watch::Receiver<Vec<HostPort>>,
     pub(crate) node: watch::Receiver<OwnNode>,
     pub(crate) health: Health,
+    pub(crate) check: Check,
     pub(crate) recorder: Recorder,
 }
 
@@ -86,21 +82,12 @@ impl Surroundings {
     pub(crate) fn alone(services: Arc<ServiceCache>) -> Surroundings {
         Surroundings {
             services,
+            saved: None,
+            check: ::health::Health::default().check("proxy", ""),
             host_ports: watch::channel(Vec::new()).1,
             node: watch::channel(OwnNode::default()).1,
             health: Health::new(),
             recorder: Recorder::silent(),
         }
     }
-}
-
-/// Keeps the kernel's rules equal to the cluster's Services until `shutdown`. The rules stay when it ends.
-///
-/// Nothing is touched before Services and EndpointSlices have been listed once, so that a restart does not break what works.
-pub(crate) async fn run(
-    config: ProxyConfig,
-    around: Surroundings,
-    shutdown: CancellationToken,
-) -> Result<(), ProxyError> {
-    apply::run(config, around, shutdown).await
 }

@@ -130,7 +130,7 @@ impl Agent {
             abilities: abilities::Current::default(),
             recorder: Recorder::start(client.clone(), &config.node_name, &tasks),
             registrar: Arc::new(registrar),
-            services: ServiceCache::start(client.clone(), tasks.stop.clone()),
+            services: Arc::new(ServiceCache::empty()),
             host_ports: Arc::new(host_ports),
             contact: config.self_fence.then(Contact::new),
             config,

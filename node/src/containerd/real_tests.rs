@@ -20,7 +20,7 @@ use super::{Api, Containerd, ctr, remove_state};
 use crate::config::ProxyMode;
 use crate::container_runtime::Runtime;
 use crate::cri::Cri;
-use crate::dns::{self, DnsConfig};
+use crate::dns;
 use crate::images::PAUSE_IMAGE;
 use crate::network::testbed::{Namespace, missing};
 use crate::network::{self, NetworkConfig, ServiceCache, ServiceInfo, SliceInfo};
@@ -41,7 +41,7 @@ fn network_config(agent_dir: &Path) -> NetworkConfig {
         cluster_cidr: "10.42.0.0/16".parse().expect("network"),
         service_cidr: "10.43.0.0/16".parse().expect("network"),
         cluster_dns: "10.43.0.10".parse().expect("address"),
-        mtu: Some(1400),
+        cni_results: network::CNI_RESULTS.into(),
     }
 }
 
@@ -379,15 +379,6 @@ async fn road(agent_dir: PathBuf) {
     import(&agent).await;
     let stop = CancellationToken::new();
     let cache = Arc::new(ServiceCache::empty());
-    // Before the node has the address: it comes with the network.
-    let config_of_dns = DnsConfig::new(network.cluster_dns);
-    let sockets = dns::listen(&config_of_dns).expect("port 53 is free");
-    let dns = tokio::spawn(dns::run(
-        cache.clone(),
-        config_of_dns,
-        sockets,
-        stop.clone(),
-    ));
     network::configure(&network).await.expect("network");
     let cri = agent.cri.clone();
     let mut pods = Vec::new();
@@ -395,6 +386,8 @@ async fn road(agent_dir: PathBuf) {
         pods.push(run_pod(&cri, name, &agent_dir).await);
     }
     services(&cache, &pods);
+    let dns = dns::serve_here(network.cluster_dns, cache.state().snapshot(), stop.clone());
+    let dns = tokio::spawn(dns);
     let proxy = ProxyConfig {
         mode: ProxyMode::Nftables,
         node_name: "a".into(),
@@ -403,7 +396,7 @@ async fn road(agent_dir: PathBuf) {
         cluster_dns: network.cluster_dns,
     };
     let around = Surroundings::alone(cache.clone());
-    let proxy = tokio::spawn(proxy::run(proxy, around, stop.clone()));
+    let proxy = tokio::spawn(proxy::run(proxy, around));
     // The proxy's first transaction is awaited by asking until somebody answers.
     let answers = exec(
         &cri,
@@ -427,7 +420,7 @@ async fn road(agent_dir: PathBuf) {
     remove(&cri, &pods).await;
     stop.cancel();
     dns.await.expect("no panic").expect("no error");
-    proxy.await.expect("no panic").expect("no error");
+    assert!(!proxy.is_finished());
     agent.stop().await;
 }
 

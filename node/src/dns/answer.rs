@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RecordType};
 
 use super::names::{Place, place};
 use super::records::{Found, Zone, cname};
@@ -17,6 +17,8 @@ pub(super) const MAX_UDP_BYTES: u16 = 1232;
 const CLASSIC_UDP_BYTES: u16 = 512;
 /// The largest TCP answer in bytes.
 const MAX_TCP_BYTES: u16 = u16::MAX;
+/// The longest chain of ExternalName Services that is followed.
+const MAX_ALIASES: usize = 8;
 
 /// How a question came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -116,23 +118,33 @@ fn chase(
     kind: RecordType,
     zone: &Zone<'_>,
 ) -> Decision {
-    message.add_answer(cname(name, &target));
-    if kind == RecordType::CNAME {
-        return reply(message);
-    }
-    // An alias may lead to another Service, but one alias after another is not followed here.
-    match zone.find(&target, &place(&target, zone.name), kind) {
-        Found::Records { answers, .. } => {
-            message.add_answers(answers);
-            reply(message)
+    let (mut name, mut target) = (name.clone(), target);
+    for _ in 0..MAX_ALIASES {
+        message.add_answer(cname(&name, &target));
+        if kind == RecordType::CNAME {
+            return reply(message);
         }
-        Found::Elsewhere => Decision::Chase {
-            reply: Box::new(message),
-            target,
-            kind,
-        },
-        Found::Alias(_) | Found::NoName => reply(message),
+        match zone.find(&target, &place(&target, zone.name), kind) {
+            Found::Records { answers, .. } => {
+                message.add_answers(answers);
+                return reply(message);
+            }
+            Found::Elsewhere => {
+                let reply = Box::new(message);
+                return Decision::Chase {
+                    reply,
+                    target,
+                    kind,
+                };
+            }
+            // A name that was there before closes a loop.
+            Found::Alias(next) if message.answers.iter().all(|record| record.name != target) => {
+                name = std::mem::replace(&mut target, next);
+            }
+            Found::Alias(_) | Found::NoName => break,
+        }
     }
+    reply(message)
 }
 
 fn reply(message: Message) -> Decision {
@@ -161,9 +173,10 @@ pub(super) fn failure(request: &Message, code: ResponseCode) -> Message {
 }
 
 /// Adds what was found about an alias's target.
-pub(super) fn add_chased(reply: &mut Message, answers: Vec<Record>) {
+pub(super) fn add_chased(reply: &mut Message, found: Message) {
     reply.metadata.authoritative = false;
-    reply.add_answers(answers);
+    reply.metadata.truncation = found.metadata.truncation;
+    reply.add_answers(found.answers);
 }
 
 /// The message's bytes. Of an answer that is too large as many records stay as fit, with the mark that asks for TCP: some clients
@@ -292,6 +305,32 @@ mod tests {
         let udp = Message::from_vec(&encode(&message, &request, Transport::Udp).expect("bytes"))
             .expect("message");
         assert!(!udp.metadata.truncation && udp.answers.len() == 40 && udp.edns.is_some());
+    }
+
+    #[test]
+    fn chains_of_external_names_are_followed_and_loops_end() {
+        let mut state = crowded(1);
+        for (name, to) in [
+            ("a", "b"),
+            ("b", "db"),
+            ("x", "y"),
+            ("y", "x"),
+            ("out", "far"),
+        ] {
+            let spec = json!({"type": "ExternalName", "externalName": format!("{to}.ns.svc.cluster.local")});
+            let service = json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec});
+            let service = serde_json::from_value(service).expect("a Service");
+            state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
+        }
+        let types = |name: &str| {
+            let request = question(&format!("{name}.ns.svc.cluster.local."), RecordType::A);
+            let answers = replied(&request, Some(&state)).answers;
+            let types = answers.iter().map(|r| r.record_type().to_string());
+            types.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(types("a"), "CNAME CNAME A");
+        assert_eq!(types("x"), "CNAME CNAME");
+        assert_eq!(types("out"), "CNAME");
     }
 
     #[test]

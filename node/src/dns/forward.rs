@@ -61,12 +61,15 @@ pub(super) struct Forwarder {
 
 impl Forwarder {
     pub(super) fn new(resolv_conf: PathBuf, own: IpAddr) -> Forwarder {
-        Forwarder {
+        let forwarder = Forwarder {
             resolv_conf,
             own,
             cached: Mutex::new((None, Vec::new())),
             answers: Cache::default(),
-        }
+        };
+        // While the process is root: perhaps nobody else may read the file.
+        forwarder.resolvers();
+        forwarder
     }
 
     /// The resolvers to ask, in order.
@@ -76,7 +79,12 @@ impl Forwarder {
             .ok();
         let mut cached = self.cached.lock();
         if modified.is_none() || cached.0 != modified {
-            let text = std::fs::read_to_string(&self.resolv_conf).unwrap_or_default();
+            let text = match std::fs::read_to_string(&self.resolv_conf) {
+                Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                    return cached.1.clone();
+                }
+                text => text.unwrap_or_default(),
+            };
             let addresses = nameservers(&text)
                 .filter(|address| *address != self.own)
                 .take(MAX_RESOLVERS);

@@ -2,19 +2,25 @@
 //!
 //! It must not know how names are found.
 
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, Record, RecordType};
+use hickory_proto::rr::{Name, RecordType};
+use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::answer::{Cluster, Decision, Transport, add_chased, decide, encode, failure};
+use super::feed::Update;
 use super::forward::{Forwarder, read_message, write_message};
-use super::{DnsConfig, DnsError, Sockets};
-use crate::network::ServiceCache;
+use super::socket::Sockets;
+use super::{DnsError, zone};
+use crate::network::ServiceState;
 
 /// The most questions that wait for the host's resolvers at a time; further ones are answered with a failure.
 const MAX_FORWARDED: usize = 1024;
@@ -24,47 +30,28 @@ const MAX_CONNECTIONS: usize = 128;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Room for one UDP question, in bytes.
 const MAX_QUESTION_BYTES: usize = 4096;
+/// How long queries that were taken may go on after the stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Server {
-    cache: Arc<ServiceCache>,
+pub(super) struct Server {
+    /// The Services, and whether they are known yet.
+    services: RwLock<(ServiceState, bool)>,
     zone: Name,
-    config: DnsConfig,
+    address: IpAddr,
     forwarder: Forwarder,
     forwarded: Arc<Semaphore>,
+    /// Queries that wait for resolvers, and TCP connections.
+    tasks: TaskTracker,
 }
 
-pub(super) async fn run(
-    cache: Arc<ServiceCache>,
-    config: DnsConfig,
-    sockets: Sockets,
-    shutdown: CancellationToken,
-) -> Result<(), DnsError> {
-    let mut zone = Name::from_ascii(&config.cluster_domain)
-        .map_err(|_| DnsError::Domain(config.cluster_domain.clone()))?;
-    zone.set_fqdn(true);
-    let forwarder = Forwarder::new(config.resolv_conf.clone(), config.listen.ip());
-    let forwarded = Arc::new(Semaphore::new(MAX_FORWARDED));
-    let server = Arc::new(Server {
-        cache,
-        zone,
-        config,
-        forwarder,
-        forwarded,
-    });
-    tracing::info!(address = %server.config.listen, "cluster DNS is ready");
-    tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = serve_udp(server.clone(), Arc::new(sockets.udp)) => {}
-        () = serve_tcp(server, sockets.tcp) => {}
-    }
-    Ok(())
-}
-
-async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
+async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &CancellationToken) {
     let mut buffer = vec![0; MAX_QUESTION_BYTES];
-    loop {
+    while let Some(received) = stop
+        .run_until_cancelled(socket.recv_from(&mut buffer))
+        .await
+    {
         // Errors are those of earlier answers that could not be delivered.
-        let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+        let Ok((length, client)) = received else {
             continue;
         };
         let Ok(request) = Message::from_vec(&buffer[..length]) else {
@@ -81,7 +68,7 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
                 };
                 let (server, socket) = (server.clone(), socket.clone());
                 let question = buffer[..length].to_vec();
-                tokio::spawn(async move {
+                server.tasks.clone().spawn(async move {
                     let bytes = server
                         .look_up(decision, &request, &question, Transport::Udp)
                         .await;
@@ -103,7 +90,7 @@ async fn send(socket: &UdpSocket, bytes: Option<Vec<u8>>, client: std::net::Sock
     }
 }
 
-async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
+async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else {
@@ -112,7 +99,7 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let server = server.clone();
-                tokio::spawn(async move {
+                server.tasks.clone().spawn(async move {
                     server.converse(stream).await;
                     drop(permit);
                 });
@@ -127,13 +114,49 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
 }
 
 impl Server {
+    /// `resolv_conf` names the host's resolvers.
+    pub(super) fn new(
+        domain: &str,
+        address: IpAddr,
+        resolv_conf: PathBuf,
+    ) -> Result<Server, DnsError> {
+        Ok(Server {
+            services: RwLock::default(),
+            zone: zone(domain)?,
+            address,
+            forwarder: Forwarder::new(resolv_conf, address),
+            forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
+            tasks: TaskTracker::new(),
+        })
+    }
+
+    pub(super) fn update(&self, update: Update) {
+        match update {
+            Update::Change(change) => self.services.write().0.apply(change),
+            Update::Serve { known } => self.services.write().1 = known,
+        }
+    }
+
+    /// Takes queries until `stop`, and finishes those that it has taken. The rest stay in the sockets, for the next process.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        sockets: Sockets,
+        stop: &CancellationToken,
+    ) -> std::io::Result<()> {
+        let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
+        let tcp = serve_tcp(&self, TcpListener::from_std(sockets.tcp)?);
+        tokio::join!(serve_udp(&self, udp, stop), stop.run_until_cancelled(tcp));
+        self.tasks.close();
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.tasks.wait()).await;
+        Ok(())
+    }
+
     fn decide(&self, request: &Message) -> Decision {
-        let synced = self.cache.progress().borrow().synced();
-        let state = self.cache.state();
+        let (state, known) = &*self.services.read();
         let cluster = Cluster {
             zone: &self.zone,
-            server: self.config.listen.ip(),
-            state: synced.then_some(&*state),
+            server: self.address,
+            state: known.then_some(state),
         };
         decide(request, &cluster)
     }
@@ -178,8 +201,8 @@ impl Server {
                 target,
                 kind,
             } => {
-                match self.answers(&target, kind, transport).await {
-                    Some(answers) => add_chased(&mut reply, answers),
+                match self.resolve(&target, kind, transport).await {
+                    Some(found) => add_chased(&mut reply, found),
                     None => *reply = failure(request, ResponseCode::ServFail),
                 }
                 *reply
@@ -192,19 +215,24 @@ impl Server {
         encode(&reply, request, transport)
     }
 
-    async fn answers(
+    /// What the host's resolvers say of a name. A response that is truncated is asked for again over TCP: the client may have none.
+    async fn resolve(
         &self,
         name: &Name,
         kind: RecordType,
         transport: Transport,
-    ) -> Option<Vec<Record>> {
+    ) -> Option<Message> {
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
         question.add_query(Query::query(name.clone(), kind));
-        let answer = self
-            .forwarder
-            .ask(&question.to_vec().ok()?, transport)
-            .await?;
-        Some(Message::from_vec(&answer).ok()?.answers)
+        let question = &question.to_vec().ok()?;
+        let ask = |transport| async move {
+            Message::from_vec(&self.forwarder.ask(question, transport).await?).ok()
+        };
+        let response = ask(transport).await?;
+        if response.metadata.truncation && transport == Transport::Udp {
+            return ask(Transport::Tcp).await.or(Some(response));
+        }
+        Some(response)
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! It must not know the kernel's state.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::bridge::Plan;
 use super::{BRIDGE, NetworkError, cni_conf_dir};
@@ -46,17 +47,26 @@ pub(super) fn write(plan: &Plan, agent_dir: &Path, mtu: u32) -> Result<(), Netwo
     if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    let error = |action, path: &Path| {
-        let path = path.to_owned();
-        move |source| NetworkError::File {
-            action,
-            path,
-            source,
-        }
-    };
-    std::fs::create_dir_all(&dir).map_err(error("cannot create", &dir))?;
     // containerd reads the folder whenever it changes: it must never see half a file.
-    let new = dir.join(".xebec.new");
-    std::fs::write(&new, text).map_err(error("cannot write", &new))?;
-    std::fs::rename(&new, &path).map_err(error("cannot write", &path))
+    let written = atomic_file::private_folder(&dir);
+    let written = written.and_then(|()| atomic_file::write(&path, text, 0o644));
+    written.map_err(|error| NetworkError::File {
+        action: "cannot write",
+        path: error.path,
+        source: error.source,
+    })
+}
+
+/// The names of the devices that the runtime has recorded for sandboxes of this network, the host's ends among them.
+pub(super) fn recorded_devices(results: &Path) -> BTreeSet<String> {
+    let prefix = format!("{NETWORK_NAME}-");
+    let files = std::fs::read_dir(results).into_iter().flatten().flatten();
+    let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(&prefix));
+    let names = ours.filter_map(|file| {
+        let record: Value = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
+        let devices = record["result"]["interfaces"].as_array()?.iter();
+        let names = devices.filter_map(|device| device["name"].as_str().map(str::to_owned));
+        Some(names.collect::<Vec<_>>())
+    });
+    names.flatten().collect()
 }

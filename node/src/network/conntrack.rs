@@ -8,14 +8,14 @@ use std::net::{IpAddr, SocketAddr};
 use rtnetlink::sys::{Socket, SocketAddr as NetlinkAddr};
 
 /// `NETLINK_NETFILTER`
-const NETLINK_NETFILTER: isize = 12;
+pub(super) const NETLINK_NETFILTER: isize = 12;
 /// Messages of connection tracking: subsystem 1, message 0 (new), 1 (get), 2 (delete).
 const CT_NEW: u16 = 0x100;
 const CT_GET: u16 = 0x101;
 const CT_DELETE: u16 = 0x102;
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
-const NLM_F_REQUEST: u16 = 1;
+pub(super) const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const NLM_F_DUMP: u16 = 0x300;
 /// Attributes of an entry.
@@ -84,7 +84,7 @@ pub(crate) fn forget_udp_flows(stale: impl Fn(&Flow) -> bool) -> std::io::Result
     Ok(tuples.len())
 }
 
-fn message(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
+pub(super) fn message(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(HEADERS + attributes.len()).expect("a message of ours is small");
     let mut out = Vec::with_capacity(HEADERS + attributes.len());
     out.extend(length.to_ne_bytes());

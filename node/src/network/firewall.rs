@@ -5,10 +5,10 @@
 
 use super::NetworkError;
 use super::bridge::Plan;
-use super::iptables::{self, Place};
+use super::iptables::{self, Place, Saved};
 
 /// From the host's chains to ours: table, chain, rule.
-pub(super) const JUMPS: [[&str; 3]; 2] = [
+const JUMPS: [[&str; 3]; 2] = [
     [
         "filter",
         "FORWARD",
@@ -21,38 +21,51 @@ pub(super) const JUMPS: [[&str; 3]; 2] = [
     ],
 ];
 
-fn render(plan: &Plan) -> String {
-    let Plan {
-        cluster_cidr,
-        cluster_dns,
-        ..
-    } = plan;
-    // The mark is that of Services' traffic from outside, whose endpoint may be another node.
-    format!(
-        "*filter\n\
-         :XEBEC-FORWARD - [0:0]\n\
-         :XEBEC-INPUT - [0:0]\n\
-         -A XEBEC-FORWARD -s {cluster_cidr} -j ACCEPT\n\
-         -A XEBEC-FORWARD -d {cluster_cidr} -j ACCEPT\n\
-         -A XEBEC-FORWARD -m mark --mark 0x4000/0x4000 -j ACCEPT\n\
-         -A XEBEC-FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
-         -A XEBEC-INPUT -s {cluster_cidr} -d {cluster_dns} -j ACCEPT\n\
-         COMMIT\n"
-    )
+/// Our chains of the table `filter`.
+fn chains(plan: &Plan) -> [(&'static str, Vec<String>); 2] {
+    let (pods, dns) = (plan.cluster_cidr, plan.cluster_dns);
+    let forward = vec![
+        format!("-s {pods} -j ACCEPT"),
+        format!("-d {pods} -j ACCEPT"),
+        // The mark is that of Services' traffic from outside, whose endpoint may be another node.
+        "-m mark --mark 0x4000/0x4000 -j ACCEPT".to_owned(),
+        "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
+    ];
+    let input = vec![format!("-s {pods} -d {dns} -j ACCEPT")];
+    [("XEBEC-FORWARD", forward), ("XEBEC-INPUT", input)]
 }
 
-/// Makes room for pods where the host has iptables; without it nobody else's rules are there.
-pub(super) async fn admit(plan: &Plan) {
+/// Makes room for pods where the host has iptables; without it nobody else's rules are there. A failure counts only where the host
+/// drops packets.
+pub(super) async fn reconcile(plan: &Plan) -> Result<(), NetworkError> {
     if !iptables::is_installed() {
-        return;
+        return Ok(());
     }
-    if let Err(error) = apply(plan).await {
-        tracing::warn!(%error, "the host's firewall may keep pods from each other");
+    let text = iptables::save_table("filter").await.unwrap_or_default();
+    let saved = Saved::parse(&text);
+    let is_whole = |(chain, rules): &(&str, Vec<String>)| saved.matches("filter", chain, rules);
+    let input = format!(
+        "-s {} -d {}/32 -j ACCEPT",
+        plan.cluster_cidr, plan.cluster_dns
+    );
+    let is_ours = saved.has(["filter", "XEBEC-INPUT", &input]);
+    if is_ours && chains(plan).iter().all(is_whole) && JUMPS.iter().all(|jump| saved.has(*jump)) {
+        return Ok(());
     }
+    match apply(plan).await {
+        Ok(()) => tracing::info!("added the rules for pods to the host's firewall"),
+        Err(error) if text.contains(" DROP") || text.contains(" REJECT") => return Err(error),
+        Err(error) => tracing::warn!(%error, "the host's firewall may keep pods from each other"),
+    }
+    Ok(())
 }
 
 async fn apply(plan: &Plan) -> Result<(), NetworkError> {
-    iptables::restore(&render(plan)).await?;
+    let mut text = String::from("*filter\n:XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n");
+    for (chain, rules) in chains(plan) {
+        text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
+    }
+    iptables::restore(&(text + "COMMIT\n")).await?;
     for jump in JUMPS {
         iptables::ensure(jump, Place::Last).await?;
     }

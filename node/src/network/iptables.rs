@@ -2,21 +2,19 @@
 //!
 //! Where a host has two kinds of iptables, the one that is called `iptables` is the one that others use too.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use tokio::process::Command;
-use tokio::time::{Interval, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::NetworkError;
 use super::program::{complaint, feed};
+use super::{NetworkError, POLL_PERIOD, TableWatch};
 use crate::containerd::find_program;
 
 /// How long others may hold the lock of the tables, in seconds.
 const WAIT: &str = "--wait=5";
-/// How often somebody looks whether rules are still there: iptables tells nobody.
-pub(crate) const LOOK_PERIOD: Duration = Duration::from_secs(30);
 
 /// Whether iptables is installed.
 pub(crate) fn is_installed() -> bool {
@@ -60,6 +58,11 @@ pub(crate) async fn save() -> Result<String, NetworkError> {
     checked(run("iptables-save", [""; 0], "").await?)
 }
 
+/// The chains and rules of one table as text.
+pub(crate) async fn save_table(table: &str) -> Result<String, NetworkError> {
+    checked(run("iptables-save", ["-t", table], "").await?)
+}
+
 /// Where a rule is put among those of others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
@@ -82,24 +85,90 @@ async fn has(rule: [&str; 3]) -> Result<bool, NetworkError> {
     Ok(change("-C", rule).await?.status.success())
 }
 
-/// Notices when somebody else deletes rules. A wait that is given up and begun anew does not put the next look off.
-pub(crate) struct RuleWatch(Interval);
+/// Says when rules should be compared again. iptables on nftables is heard of; the legacy kind tells nobody, and is polled.
+pub(crate) struct RuleWatch {
+    tables: TableWatch,
+    timer: Interval,
+    installed: bool,
+    /// Something has changed, and waits for the timer: with many Services a comparison is too dear for every change.
+    seen: bool,
+    due: bool,
+}
 
 impl RuleWatch {
-    pub(crate) fn new() -> RuleWatch {
-        RuleWatch(interval(LOOK_PERIOD))
+    pub(crate) fn new(tables: &'static [&'static str]) -> Result<RuleWatch, NetworkError> {
+        let mut timer = interval(POLL_PERIOD);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(RuleWatch {
+            tables: TableWatch::new(tables)?,
+            timer,
+            installed: is_installed(),
+            seen: false,
+            due: false,
+        })
     }
 
-    /// Waits until iptables is installed and lacks one of the rules.
-    pub(crate) async fn gone(&mut self, rules: &[[&str; 3]]) {
-        loop {
-            self.0.tick().await;
-            for rule in rules {
-                if matches!(has(*rule).await, Ok(false)) {
-                    return;
+    /// Waits until [`Self::take`] is true. Cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        while !self.due {
+            tokio::select! {
+                () = self.tables.changed() => self.seen |= self.tables.take() > 0,
+                _ = self.timer.tick() => {
+                    let is_new = !self.installed && is_installed();
+                    self.installed |= is_new;
+                    let changed = std::mem::take(&mut self.seen) || is_new;
+                    self.due = self.installed && (changed || has_legacy_tables());
                 }
             }
         }
+    }
+
+    pub(crate) fn take(&mut self) -> bool {
+        std::mem::take(&mut self.due)
+    }
+}
+
+fn has_legacy_tables() -> bool {
+    std::fs::read("/proc/thread-self/net/ip_tables_names").is_ok_and(|names| !names.is_empty())
+}
+
+/// What `iptables-save` shows: the rules of each chain, by table and chain.
+#[derive(Debug, Default)]
+pub(crate) struct Saved<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a str>>);
+
+impl<'a> Saved<'a> {
+    pub(crate) fn parse(text: &'a str) -> Saved<'a> {
+        let (mut saved, mut table) = (Saved::default(), "");
+        for line in text.lines() {
+            if let Some(name) = line.strip_prefix('*') {
+                table = name;
+            } else if let Some((chain, rule)) =
+                line.strip_prefix("-A ").and_then(|l| l.split_once(' '))
+            {
+                saved.0.entry((table, chain)).or_default().push(rule);
+            }
+        }
+        saved
+    }
+
+    fn rules<'s>(&'s self, table: &'s str, chain: &'s str) -> &'s [&'s str] {
+        let chains: &BTreeMap<(&str, &str), Vec<&str>> = &self.0;
+        chains.get(&(table, chain)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a chain of others has a rule, given as table, chain and rule.
+    pub(crate) fn has(&self, [table, chain, rule]: [&str; 3]) -> bool {
+        let mut found = self.rules(table, chain).iter();
+        found.any(|found| found.replace('"', "") == rule)
+    }
+
+    /// Whether a chain consists of these rules. Their number and targets are compared: iptables rewords the rest.
+    pub(crate) fn matches(&self, table: &str, chain: &str, wanted: &[String]) -> bool {
+        fn target(rule: &str) -> Option<&str> {
+            rule.split(' ').skip_while(|word| *word != "-j").nth(1)
+        }
+        let found = self.rules(table, chain).iter().map(|rule| target(rule));
+        found.eq(wanted.iter().map(|rule| target(rule)))
     }
 }
 

@@ -10,19 +10,16 @@ use super::NetworkError;
 use super::program::{complaint, feed};
 use crate::containerd::find_program;
 
-/// Whether a table (`FAMILY NAME`) exists.
-pub(crate) async fn exists(table: &str) -> bool {
+/// Whether a chain of a table (`FAMILY NAME`) exists and has rules that `part` occurs in.
+pub(crate) async fn has_rules(table: &str, chain: &str, part: &str) -> bool {
     let Some(program) = find_program("nft") else {
         return false;
     };
-    let status = Command::new(program)
-        .args(["--terse", "list", "table"])
-        .args(table.split_whitespace())
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status();
-    status.await.is_ok_and(|status| status.success())
+    let mut command = Command::new(program);
+    command.args(["--terse", "list", "chain"]);
+    command.args(table.split_whitespace()).arg(chain);
+    let listed = feed(command.stdout(Stdio::piped()), "").await;
+    listed.is_ok_and(|(_, output)| String::from_utf8_lossy(&output.stdout).contains(part))
 }
 
 /// Applies a ruleset atomically. `table` names it in errors.

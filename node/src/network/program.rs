@@ -3,12 +3,15 @@
 //! It must not know what the rules mean.
 
 use std::process::{Output, Stdio};
+use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// How much of a complaint is passed on, in bytes: some programs quote all that they were given.
 const MAX_REASON_BYTES: usize = 600;
+/// A program that takes longer is killed. All rules of a large cluster may take a minute.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs a command with `input`. Says whether it took all of that, and how it ended.
 pub(super) async fn feed(
@@ -22,14 +25,13 @@ pub(super) async fn feed(
         .spawn()?;
     let mut stdin = child.stdin.take().expect("its input was asked for");
     // It may complain before it has read everything: both ends must be served at once.
-    let (written, output) = tokio::join!(
-        async {
-            let written = stdin.write_all(input.as_bytes()).await;
-            drop(stdin);
-            written
-        },
-        child.wait_with_output(),
-    );
+    let write = async {
+        let written = stdin.write_all(input.as_bytes()).await;
+        drop(stdin);
+        written
+    };
+    let both = async { tokio::join!(write, child.wait_with_output()) };
+    let (written, output) = tokio::time::timeout(TIMEOUT, both).await?;
     Ok((written, output?))
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use futures::TryStreamExt;
 
-use super::bridge::{connect, link, step};
+use super::netlink::{Observed, connect, step};
 use super::{BRIDGE, NetworkError, firewall, node_routes, rules};
 
 /// May be repeated.
@@ -16,11 +16,12 @@ pub(crate) async fn remove(cluster_dns: IpAddr) -> Result<(), NetworkError> {
         removed => removed?,
     }
     firewall::remove().await?;
-    node_routes::remove_all().await?;
     let handle = connect()?;
+    let observed = Observed::read(&handle).await?;
+    node_routes::remove_all(&handle, &observed).await;
     for name in [BRIDGE, node_routes::TUNNEL] {
-        if let Some(device) = link(&handle, name).await? {
-            let removed = handle.link().del(device.header.index).execute().await;
+        if let Some(device) = observed.named(name) {
+            let removed = handle.link().del(device.index).execute().await;
             removed.map_err(step(format!("remove {name}")))?;
         }
     }

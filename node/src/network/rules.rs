@@ -8,9 +8,7 @@
 use super::bridge::Plan;
 use super::{BRIDGE, NetworkError, nft};
 
-const TABLE: &str = "xebec-pods";
-/// The table that masquerades, as `nft` names it.
-pub(super) const WATCHED_TABLE: &str = "ip xebec-pods";
+pub(super) const TABLE: &str = "xebec-pods";
 
 /// The rules as text: a replacement of whatever was there.
 pub(super) fn render(plan: &Plan) -> String {
@@ -51,6 +49,7 @@ table ip {TABLE} {{
     )
 }
 
+/// One transaction.
 pub(super) async fn apply(plan: &Plan) -> Result<(), NetworkError> {
     nft::apply(TABLE, &render(plan)).await
 }

@@ -2,8 +2,6 @@
 //!
 //! It must not know what is done with the state.
 
-use std::sync::Arc;
-
 use futures::{StreamExt, TryStream, TryStreamExt};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ApiResource;
@@ -11,10 +9,10 @@ use kube::runtime::watcher::{self, Event};
 use kube::runtime::{WatchStreamExt, watcher as watch_objects};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::service_model::{Key, Service, ServiceInfo, SliceInfo};
 use super::service_state::ServiceState;
+use crate::api::WatchBackoff;
 
 /// The state of all Services and EndpointSlices, kept up to date.
 #[derive(Debug)]
@@ -40,27 +38,20 @@ impl Progress {
 }
 
 impl ServiceCache {
-    /// Starts to list and watch; returns at once. The watches end with `shutdown`.
-    pub fn start(client: kube::Client, shutdown: CancellationToken) -> Arc<ServiceCache> {
-        let cache = Arc::new(ServiceCache::empty());
+    /// Lists and watches, for ever.
+    pub(crate) async fn watch(&self, client: kube::Client) {
         let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Service>(&());
         let services = watch_objects(
             kube::Api::<Service>::all_with(client.clone(), &kind),
             watcher::Config::default(),
         );
-        let services = follow(cache.clone(), services.default_backoff(), Services);
+        let services = follow(self, services.backoff(WatchBackoff::default()), Services);
         let slices = watch_objects(
             kube::Api::<EndpointSlice>::all(client),
             watcher::Config::default(),
         );
-        let slices = follow(cache.clone(), slices.default_backoff(), Slices);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = shutdown.cancelled() => {}
-                ((), ()) = async { tokio::join!(services, slices) } => {}
-            }
-        });
-        cache
+        let slices = follow(self, slices.backoff(WatchBackoff::default()), Slices);
+        tokio::join!(services, slices);
     }
 
     pub(crate) fn empty() -> ServiceCache {
@@ -72,6 +63,11 @@ impl ServiceCache {
 
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, ServiceState> {
         self.state.read()
+    }
+
+    /// Whether Services and slices were both listed once.
+    pub(crate) fn synced(&self) -> bool {
+        self.progress.borrow().synced()
     }
 
     pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
@@ -165,7 +161,7 @@ impl Followed for Slices {
 }
 
 async fn follow<F: Followed>(
-    cache: Arc<ServiceCache>,
+    cache: &ServiceCache,
     events: impl TryStream<Ok = Event<F::Object>, Error = watcher::Error> + Send,
     _: F,
 ) {

@@ -1,6 +1,6 @@
 //! Services and EndpointSlices reduced to what proxy and DNS need.
 //!
-//! Pure. It must not know where the objects come from.
+//! They are stored in a checkpoint: a new field needs a default. Pure. It must not know where the objects come from.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerStatus, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use kube::core::Object;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// A Service without the parts that nobody here needs: what cannot be read in them must not stop the node.
 pub(crate) type Service = Object<ServiceSpec, Balanced>;
@@ -28,7 +28,7 @@ const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// A transport protocol of Services and pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Protocol {
     /// TCP
     Tcp,
@@ -63,7 +63,7 @@ impl Protocol {
 pub(crate) type Key = (String, String);
 
 /// One port of a Service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServicePort {
     pub(crate) name: String,
     pub(crate) protocol: Protocol,
@@ -73,13 +73,13 @@ pub(crate) struct ServicePort {
 }
 
 /// Session affinity by the client's address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Affinity {
     pub(crate) timeout_seconds: u32,
 }
 
 /// A Service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServiceInfo {
     pub(crate) namespace: String,
     pub(crate) name: String,
@@ -89,6 +89,7 @@ pub(crate) struct ServiceInfo {
     pub(crate) ports: Vec<ServicePort>,
     pub(crate) external_ips: Vec<IpAddr>,
     pub(crate) load_balancer_ips: Vec<IpAddr>,
+    #[serde(with = "super::as_text")]
     pub(crate) source_ranges: Vec<IpNet>,
     pub(crate) affinity: Option<Affinity>,
     pub(crate) internal_local: bool,
@@ -101,7 +102,7 @@ pub(crate) struct ServiceInfo {
 }
 
 /// One endpoint of a slice.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Endpoint {
     pub(crate) address: IpAddr,
     pub(crate) ready: bool,
@@ -115,7 +116,7 @@ pub(crate) struct Endpoint {
 }
 
 /// A port of a slice; its name is the one of the service port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SlicePort {
     pub(crate) name: String,
     pub(crate) protocol: Protocol,
@@ -123,7 +124,7 @@ pub(crate) struct SlicePort {
 }
 
 /// An EndpointSlice.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SliceInfo {
     pub(crate) key: Key,
     pub(crate) service: Key,

@@ -6,19 +6,95 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::service_model::{Key, ServiceInfo, SliceInfo};
 
 /// All Services and slices, with the lookups that proxy and DNS make.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceState {
     services: BTreeMap<Key, Arc<ServiceInfo>>,
-    slices: HashMap<Key, Arc<SliceInfo>>,
+    slices: BTreeMap<Key, Arc<SliceInfo>>,
     by_service: HashMap<Key, BTreeSet<String>>,
     by_cluster_ip: HashMap<IpAddr, Key>,
     by_endpoint: HashMap<IpAddr, BTreeSet<Key>>,
 }
 
+/// The state at one moment, without its indexes. It shares the objects, so it is cheap to make and to compare.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Snapshot {
+    services: Vec<Arc<ServiceInfo>>,
+    slices: Vec<Arc<SliceInfo>>,
+}
+
+/// A step from one state to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Service(Arc<ServiceInfo>),
+    Slice(Arc<SliceInfo>),
+    DeleteService(Key),
+    DeleteSlice(Key),
+}
+
+impl Snapshot {
+    /// What leads from `old` to this. Additions come first, so that no name is missing between two steps.
+    pub(crate) fn changes_since(&self, old: &Snapshot) -> Vec<Change> {
+        let (services, gone_services) = difference(&old.services, &self.services, |service| {
+            (&service.namespace, &service.name)
+        });
+        let (slices, gone_slices) = difference(&old.slices, &self.slices, |slice| {
+            (&slice.key.0, &slice.key.1)
+        });
+        let changes = slices.into_iter().map(Change::Slice);
+        let changes = changes.chain(services.into_iter().map(Change::Service));
+        let changes = changes.chain(gone_services.into_iter().map(Change::DeleteService));
+        let changes = changes.chain(gone_slices.into_iter().map(Change::DeleteSlice));
+        changes.collect()
+    }
+
+    pub(crate) fn to_state(&self) -> ServiceState {
+        let mut state = ServiceState::default();
+        for change in self.changes_since(&Snapshot::default()) {
+            state.apply(change);
+        }
+        state
+    }
+}
+
+/// The objects that are new or changed, and the keys of those that are gone.
+fn difference<T: Eq>(
+    old: &[Arc<T>],
+    new: &[Arc<T>],
+    key: fn(&T) -> (&String, &String),
+) -> (Vec<Arc<T>>, Vec<Key>) {
+    let mut old: HashMap<_, _> = old.iter().map(|object| (key(object), object)).collect();
+    let mut changed = Vec::new();
+    for object in new {
+        if old.remove(&key(object)) != Some(object) {
+            changed.push(object.clone());
+        }
+    }
+    let gone = old.into_keys().map(|(a, b)| (a.clone(), b.clone()));
+    (changed, gone.collect())
+}
+
 impl ServiceState {
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            services: self.services.values().cloned().collect(),
+            slices: self.slices.values().cloned().collect(),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Service(service) => self.apply_service(Arc::unwrap_or_clone(service)),
+            Change::Slice(slice) => self.apply_slice(Arc::unwrap_or_clone(slice)),
+            Change::DeleteService(key) => self.delete_service(&key),
+            Change::DeleteSlice(key) => self.delete_slice(&key),
+        };
+    }
+
     pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<ServiceInfo>> {
         self.services.values()
     }

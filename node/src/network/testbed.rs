@@ -87,6 +87,18 @@ impl Namespace {
         });
     }
 
+    /// Runs a shell script that must succeed, and gives its output.
+    pub(crate) fn sh(&self, script: &str) -> String {
+        let mut command = Command::new("sh");
+        command
+            .arg("-c")
+            .arg(format!("PATH=$PATH:/usr/sbin:/sbin; {script}"));
+        let output = self.run(move || command.output()).expect("sh runs");
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{script}: {complaint}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
     /// Connects two namespaces by a pair of devices; `other` gets `eth0`.
     pub(crate) fn plug(&self, device: &str, other: &Namespace) {
         self.ip(&format!(

@@ -3,7 +3,7 @@
 use nix::sched::{CloneFlags, unshare};
 use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 
-use super::{NetworkError, bridge, nft};
+use super::{NetworkError, netlink, nft};
 
 /// A module of the kernel, and rules that need it.
 const RULES: [(&str, &str); 5] = [
@@ -41,7 +41,7 @@ pub(crate) fn missing_modules() -> std::io::Result<Vec<&'static str>> {
 }
 
 async fn try_all() -> Result<Vec<&'static str>, NetworkError> {
-    let handle = bridge::connect()?;
+    let handle = netlink::connect()?;
     let mut missing = Vec::new();
     for (module, device) in [
         ("bridge", LinkBridge::new("t0").build()),

@@ -6,79 +6,89 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use tokio_util::sync::CancellationToken;
+use tokio::time::{sleep, sleep_until};
 
 use super::firewall::{Rules, Watch};
 use super::plan::Plan;
 use super::service_health::HealthChecks;
+use super::start::Start;
 use super::udp::UdpFrontends;
-use super::{ProxyConfig, ProxyError, Surroundings};
-use crate::config::ProxyMode;
+use super::{ProxyConfig, Surroundings};
 use crate::metrics;
-use crate::network::{NetworkError, check_tools, forget_udp_flows, iptables};
+use crate::network::{NetworkError, POLL_PERIOD, forget_udp_flows, report};
 
 /// The first delay after a refused transaction; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
-/// The longest delay after a refused transaction.
-const MAX_RETRY: Duration = Duration::from_secs(30);
+/// The shortest time between two restorations of the rules, should another program undo each.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(
-    config: ProxyConfig,
-    mut around: Surroundings,
-    shutdown: CancellationToken,
-) -> Result<(), ProxyError> {
-    check_tools()?;
-    if config.mode == ProxyMode::Iptables && !iptables::is_installed() {
-        return Err(ProxyError::NoIptables);
-    }
+/// Keeps the kernel's rules equal to the cluster's Services, for ever. The rules stay when this is dropped.
+///
+/// Until Services and EndpointSlices have been listed, the rules of the former run stay as they are, so that a restart does not break
+/// what works. If they are lost meanwhile, they are restored from the checkpoint.
+pub(crate) async fn run(config: ProxyConfig, mut around: Surroundings) -> Result<(), NetworkError> {
     let mut progress = around.services.progress();
-    let synced = tokio::select! {
-        () = shutdown.cancelled() => return Ok(()),
-        synced = progress.wait_for(|progress| progress.synced()) => synced.is_ok(),
-    };
-    if !synced {
-        return Ok(());
-    }
+    let mut watch = Watch::new(config.mode)?;
+    let mut start = Start::new(around.saved.take(), watch.has_rules().await);
     let mut kernel = Kernel::default();
-    let mut rules = Watch::new(config.mode)?;
     let mut checks = HealthChecks::new(around.health.clone(), around.recorder.clone());
-    let mut retry = FIRST_RETRY;
+    let (mut retry, mut next_restore) = (FIRST_RETRY, tokio::time::Instant::now());
     loop {
-        progress.borrow_and_update();
-        let plan = {
-            let host_ports = around.host_ports.borrow_and_update();
-            let node = around.node.borrow_and_update();
-            Plan::new(&around.services.state(), &config, &node.zone, &host_ports)
-        };
-        let begun = Instant::now();
-        around.health.changing();
-        let failed = match kernel.bring_to(&plan, &config).await {
-            Ok(()) => {
+        if watch.were_changed(kernel.rules()).await {
+            tracing::warn!("another program changed the service rules; restoring them");
+            sleep_until(next_restore).await;
+            next_restore = tokio::time::Instant::now() + RESTORE_INTERVAL;
+            kernel = Kernel::default();
+            if !start.rules_lost() && !around.services.synced() {
+                let cause = "the service rules were changed, and no checkpoint has the Services";
+                around.check.fail_with_fix(cause, "make a master reachable");
+            }
+        }
+        let synced = progress.borrow_and_update().synced();
+        let mut wake = synced.then(|| start.listed(Instant::now())).flatten();
+        if let Some(plan) = plan(&config, &mut around, &mut start, synced) {
+            let begun = Instant::now();
+            around.health.changing();
+            let mut transactions = None;
+            let round = async {
+                transactions = Some(kernel.bring_to(&plan, &config).await?);
+                Ok(())
+            };
+            if report(&around.check, round).await {
                 around.health.changed();
                 metrics::proxy_synced(begun.elapsed());
-                false
+                retry = FIRST_RETRY;
+            } else {
+                wake = Some(retry);
+                retry = (retry * 2).min(POLL_PERIOD);
             }
-            Err(error) => {
-                tracing::error!(%error, retry_in = ?retry, "service rules were not applied");
-                true
-            }
-        };
-        checks.follow(&plan.health_checks).await;
+            watch.applied(transactions);
+            checks.follow(&plan.health_checks).await;
+        }
         tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            () = tokio::time::sleep(retry), if failed => retry = (retry * 2).min(MAX_RETRY),
-            changed = progress.changed() => if changed.is_err() { return Ok(()) },
+            () = sleep(wake.unwrap_or_default()), if wake.is_some() => {}
+            Ok(()) = progress.changed() => {}
             Ok(()) = around.host_ports.changed() => {}
             Ok(()) = around.node.changed() => {}
-            () = rules.lost(), if !failed => {
-                tracing::warn!("the service rules were deleted; putting them back");
-                kernel = Kernel::default();
-            }
-        }
-        if !failed {
-            retry = FIRST_RETRY;
+            () = watch.changed() => {}
         }
     }
+}
+
+/// None while the kernel is left alone.
+fn plan(
+    config: &ProxyConfig,
+    around: &mut Surroundings,
+    start: &mut Start,
+    synced: bool,
+) -> Option<Plan> {
+    let known = around.host_ports.borrow_and_update().clone();
+    let host_ports = start.host_ports(&known, config.cluster_dns);
+    let zone = around.node.borrow_and_update().zone.clone();
+    Some(match synced {
+        true => Plan::new(&around.services.state(), config, &zone, &host_ports),
+        false => Plan::new(start.services(&known)?, config, &zone, &host_ports),
+    })
 }
 
 /// What the kernel was last told.
@@ -88,15 +98,19 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    /// From what there is to what is wanted.
+    fn rules(&self) -> Option<&Rules> {
+        self.applied.as_ref().map(|(rules, _)| rules)
+    }
+
+    /// From what there is to what is wanted. Gives the number of nftables transactions that this took.
     pub(super) async fn bring_to(
         &mut self,
         plan: &Plan,
         config: &ProxyConfig,
-    ) -> Result<(), NetworkError> {
+    ) -> Result<u32, NetworkError> {
         let rules = Rules::of(plan, config);
         let (old_rules, old_udp) = self.applied.take().unzip();
-        rules.apply(old_rules.as_ref()).await?;
+        let transactions = rules.apply(old_rules.as_ref()).await?;
         // After a start nobody knows what was there before: everything is checked.
         if old_udp
             .as_ref()
@@ -105,7 +119,7 @@ impl Kernel {
             clear_flows(old_udp.unwrap_or_default(), plan.udp.clone()).await;
         }
         self.applied = Some((rules, plan.udp.clone()));
-        Ok(())
+        Ok(transactions)
     }
 }
 

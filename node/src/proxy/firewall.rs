@@ -2,14 +2,19 @@
 //!
 //! It must not decide what the rules are.
 
-use super::iptables::{self, JUMPS, OURS, text::Tables};
+use super::ProxyConfig;
+use super::iptables::{
+    self, JUMPS, OURS,
+    text::{Chains, Tables},
+};
 use super::nftables::text::{Ruleset, difference, full};
 use super::nftables::{self, TABLE};
 use super::plan::Plan;
-use super::{ProxyConfig, ProxyError};
 use crate::config::ProxyMode;
-use crate::network::iptables::{Place, RuleWatch, ensure, is_installed, remove, restore, save};
-use crate::network::{NetworkError, TableWatch, apply_nft};
+use crate::network::iptables::{
+    Place, RuleWatch, Saved, ensure, is_installed, remove, restore, save,
+};
+use crate::network::{NetworkError, TableWatch, apply_nft, has_nft_rules};
 
 /// All rules, as the kind of firewall has them.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,26 +31,29 @@ impl Rules {
         }
     }
 
-    /// From what there is to these. What is unknown or refused is replaced as a whole.
-    pub(super) async fn apply(&self, before: Option<&Rules>) -> Result<(), NetworkError> {
+    /// From what there is to these. What is unknown or refused is replaced as a whole. Gives the number of transactions on the table
+    /// of mode nftables.
+    pub(super) async fn apply(&self, before: Option<&Rules>) -> Result<u32, NetworkError> {
+        let mut transactions = 0;
         if before == Some(self) {
-            return Ok(());
+            return Ok(transactions);
         }
         match self {
             Rules::Nftables(new) => {
                 if let Some(Rules::Nftables(old)) = before {
-                    match change_nftables(old, new).await {
-                        Ok(()) => return Ok(()),
+                    match change_nftables(old, new, &mut transactions).await {
+                        Ok(()) => return Ok(transactions),
                         Err(error) => tracing::warn!(%error, "replacing all service rules"),
                     }
                 }
                 apply_nft("xebec", &full(TABLE, new)).await?;
+                transactions += 1;
                 remove_iptables().await;
             }
             Rules::Iptables(new) => {
                 if let Some(Rules::Iptables(old)) = before {
                     match restore(&new.since(old)).await {
-                        Ok(()) => return Ok(()),
+                        Ok(()) => return Ok(transactions),
                         Err(error) => tracing::warn!(%error, "replacing all service rules"),
                     }
                 }
@@ -53,13 +61,14 @@ impl Rules {
                 remove_nftables().await;
             }
         }
-        Ok(())
+        Ok(transactions)
     }
 }
 
-async fn change_nftables(old: &Ruleset, new: &Ruleset) -> Result<(), NetworkError> {
+async fn change_nftables(old: &Ruleset, new: &Ruleset, done: &mut u32) -> Result<(), NetworkError> {
     for step in difference(TABLE, old, new) {
         apply_nft("xebec", &step).await?;
+        *done += 1;
     }
     Ok(())
 }
@@ -106,26 +115,73 @@ async fn remove_nftables() {
     }
 }
 
-/// Notices when somebody else deletes the rules, as firewall services do when they are restarted.
-pub(super) enum Watch {
+/// Notices when somebody else changes the rules, as firewall services do when they are restarted.
+pub(super) struct Watch {
+    kind: Kind,
+    lost: bool,
+}
+
+enum Kind {
     Nftables(TableWatch),
     Iptables(RuleWatch),
 }
 
 impl Watch {
-    pub(super) fn new(mode: ProxyMode) -> Result<Watch, ProxyError> {
-        Ok(match mode {
-            ProxyMode::Iptables => Watch::Iptables(RuleWatch::new()),
-            ProxyMode::Nftables => Watch::Nftables(TableWatch::new()?),
-        })
+    pub(super) fn new(mode: ProxyMode) -> Result<Watch, NetworkError> {
+        let kind = match mode {
+            ProxyMode::Iptables => Kind::Iptables(RuleWatch::new(&["nat", "filter"])?),
+            ProxyMode::Nftables => Kind::Nftables(TableWatch::new(&["xebec"])?),
+        };
+        Ok(Watch { kind, lost: false })
     }
 
-    /// Waits until they are gone.
-    pub(super) async fn lost(&mut self) {
-        match self {
-            Watch::Nftables(tables) => tables.gone(TABLE).await,
-            // One jump of each table stands for all of it.
-            Watch::Iptables(rules) => rules.gone(&[JUMPS[0], JUMPS[3]]).await,
+    /// Whether the kernel has rules of this mode.
+    pub(super) async fn has_rules(&self) -> bool {
+        match self.kind {
+            Kind::Nftables(_) => has_nft_rules(TABLE, "nat-prerouting", "jump services").await,
+            Kind::Iptables(_) => save().await.is_ok_and(|text| is_whole(&text, None)),
         }
     }
+
+    /// Waits until the rules may have changed. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        match &mut self.kind {
+            _ if self.lost => {}
+            Kind::Nftables(table) => table.changed().await,
+            Kind::Iptables(rules) => rules.changed().await,
+        }
+    }
+
+    /// Whether somebody has changed the rules since the last call. `rules` are those that were written, if any were.
+    pub(super) async fn were_changed(&mut self, rules: Option<&Rules>) -> bool {
+        let changed = match &mut self.kind {
+            Kind::Nftables(table) => table.take() > 0,
+            Kind::Iptables(watch) => {
+                watch.take() && save().await.is_ok_and(|text| !is_whole(&text, rules))
+            }
+        };
+        std::mem::take(&mut self.lost) || changed
+    }
+
+    /// The proxy has made so many transactions itself; none if it failed, after which it replaces all rules anyway.
+    pub(super) fn applied(&mut self, transactions: Option<u32>) {
+        if let Kind::Nftables(table) = &mut self.kind {
+            let seen = table.take();
+            self.lost = transactions.is_some_and(|own| seen > own);
+        }
+    }
+}
+
+/// Whether what `iptables-save` shows has the jumps, and the chains of these rules.
+fn is_whole(text: &str, rules: Option<&Rules>) -> bool {
+    let saved = Saved::parse(text);
+    let has = |table, chains: &Chains| {
+        let mut chains = chains.iter();
+        chains.all(|(chain, rules)| saved.matches(table, chain, rules))
+    };
+    let chains = match rules {
+        Some(Rules::Iptables(tables)) => has("nat", &tables.nat) && has("filter", &tables.filter),
+        _ => true,
+    };
+    chains && JUMPS.iter().all(|jump| saved.has(*jump))
 }

@@ -1,6 +1,8 @@
 //! The whole way of a packet in a real kernel: a node, its pods and an outsider, each in a network namespace. Both kinds of firewall
 //! pass the same tests.
 
+mod undone;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use serde_json::json;
 
 use super::apply::Kernel;
 use super::plan::Plan;
-use super::{HostPort, ProxyConfig, Surroundings};
+use super::{HostPort, ProxyConfig};
 use crate::config::ProxyMode;
 use crate::network::testbed::{Namespace, missing};
 use crate::network::{self, NetworkConfig, Protocol, ServiceInfo, ServiceState, SliceInfo};
@@ -54,7 +56,7 @@ impl Bed {
             cluster_cidr: config(mode).cluster_cidr,
             service_cidr: config(mode).service_cidr,
             cluster_dns: config(mode).cluster_dns,
-            mtu: None,
+            cni_results: dir.path().to_owned(),
         };
         // Twice: it may be repeated.
         for network in [network.clone(), network.clone()] {
@@ -81,25 +83,7 @@ impl Bed {
 
     /// Tells the kernel of a Service `10.43.0.5:80` (NodePort 30080) whose endpoints are these pods.
     fn serve(&self, spec: serde_json::Value, pods: &[usize], host_ports: Vec<HostPort>) {
-        let mut state = ServiceState::default();
-        let mut base = json!({"clusterIP": "10.43.0.5"});
-        base.as_object_mut()
-            .expect("object")
-            .extend(spec.as_object().expect("object").clone());
-        let protocol = base["ports"][0]["protocol"].clone();
-        let service = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": base});
-        let service = serde_json::from_value(service).expect("a Service");
-        state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
-        let endpoints: Vec<_> = pods
-            .iter()
-            .map(|i| json!({"addresses": [pod_ip(*i).to_string()], "nodeName": "a"}))
-            .collect();
-        let slice = json!({
-            "metadata": {"namespace": "ns", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
-            "addressType": "IPv4", "ports": [{"name": "", "port": 8080, "protocol": protocol}], "endpoints": endpoints,
-        });
-        let slice = serde_json::from_value(slice).expect("a slice");
-        state.apply_slice(SliceInfo::from_api(&slice).expect("complete"));
+        let state = services(&spec, pods);
         let (kernel, config) = (self.kernel.clone(), config(self.mode));
         self.node.block_on(move || async move {
             let mut current = kernel.lock().take().unwrap_or_default();
@@ -109,6 +93,30 @@ impl Bed {
             *kernel.lock() = Some(current);
         });
     }
+}
+
+/// The Service `10.43.0.5` with this spec, whose endpoints are these pods.
+fn services(spec: &serde_json::Value, pods: &[usize]) -> ServiceState {
+    let mut state = ServiceState::default();
+    let mut base = json!({"clusterIP": "10.43.0.5"});
+    base.as_object_mut()
+        .expect("object")
+        .extend(spec.as_object().expect("object").clone());
+    let protocol = base["ports"][0]["protocol"].clone();
+    let service = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": base});
+    let service = serde_json::from_value(service).expect("a Service");
+    state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
+    let endpoints: Vec<_> = pods
+        .iter()
+        .map(|i| json!({"addresses": [pod_ip(*i).to_string()], "nodeName": "a"}))
+        .collect();
+    let slice = json!({
+        "metadata": {"namespace": "ns", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "ports": [{"name": "", "port": 8080, "protocol": protocol}], "endpoints": endpoints,
+    });
+    let slice = serde_json::from_value(slice).expect("a slice");
+    state.apply_slice(SliceInfo::from_api(&slice).expect("complete"));
+    state
 }
 
 /// Runs a test with each kind of firewall that this machine has.
@@ -498,38 +506,6 @@ fn a_firewall_that_drops_lets_pods_through() {
     });
 }
 
-/// After `iptables -F`, or a restart of ufw.
-#[test]
-fn what_lets_pods_through_a_firewall_comes_back() {
-    if let Some(reason) = missing(&["nft", "ip", "iptables"]) {
-        eprintln!("skipped: {reason}");
-        return;
-    }
-    let bed = Bed::new(ProxyMode::Nftables, false);
-    let config = bed.network.clone();
-    bed.node.block_on(|| async {
-        let stop = tokio_util::sync::CancellationToken::new();
-        let keeper = tokio::spawn(network::keep_rules(config, stop.clone()));
-        let jumps = || async {
-            let saved = network::iptables::save().await.expect("iptables-save");
-            saved.matches("-j XEBEC-").count()
-        };
-        for chain in ["FORWARD", "INPUT"] {
-            assert_eq!(jumps().await, 2);
-            let flush = format!("*filter\n:{chain} DROP [0:0]\n-F {chain}\nCOMMIT\n");
-            network::iptables::restore(&flush).await.expect("flushed");
-            tokio::time::pause();
-            tokio::time::advance(network::iptables::LOOK_PERIOD).await;
-            tokio::time::resume();
-            let back = async { while jumps().await < 2 {} };
-            tokio::time::timeout(PATIENCE, back).await.expect(chain);
-        }
-        stop.cancel();
-        keeper.await.expect("no panic").expect("no error");
-    });
-    assert_eq!(ask(&bed.pods[0], "10.42.0.3:8080").expect("reached").0, 1);
-}
-
 #[test]
 fn one_mode_clears_away_the_other() {
     each_mode(false, |bed| {
@@ -547,7 +523,7 @@ fn one_mode_clears_away_the_other() {
             let told = Kernel::default().bring_to(&plan, &config).await;
             told.expect("rules are accepted");
             let chains = network::iptables::save().await.expect("iptables-save");
-            let table = network::table_exists(super::nftables::TABLE).await;
+            let table = network::has_nft_rules(super::nftables::TABLE, "services", "vmap").await;
             (
                 table,
                 chains.contains("KUBE-"),
@@ -557,40 +533,4 @@ fn one_mode_clears_away_the_other() {
         let nftables = other == ProxyMode::Nftables;
         assert_eq!(left, (nftables, !nftables, false));
     });
-}
-
-#[test]
-fn deleted_rules_come_back() {
-    if let Some(reason) = missing(&["nft", "ip"]) {
-        eprintln!("skipped: {reason}");
-        return;
-    }
-    let bed = Bed::new(ProxyMode::Nftables, false);
-    let again = bed.node.block_on(|| async {
-        let cache = Arc::new(network::ServiceCache::empty());
-        cache.change(|_| {});
-        let stop = tokio_util::sync::CancellationToken::new();
-        let around = Surroundings::alone(cache);
-        let config = config(ProxyMode::Nftables);
-        let proxy = tokio::spawn(super::run(config, around, stop.clone()));
-        let mut watch = network::TableWatch::new().expect("netlink");
-        let exists = || async {
-            while !network::table_exists(super::nftables::TABLE).await {
-                tokio::task::yield_now().await;
-            }
-        };
-        let patient = |wait| tokio::time::timeout(PATIENCE, wait);
-        patient(exists()).await.expect("rules are applied at first");
-        network::apply_nft("all", "flush ruleset")
-            .await
-            .expect("flush");
-        tokio::time::timeout(PATIENCE, watch.gone("ip xebec-pods"))
-            .await
-            .expect("the deletion is heard");
-        let again = patient(exists()).await;
-        stop.cancel();
-        proxy.await.expect("no panic").expect("no error");
-        again
-    });
-    again.expect("the rules are back");
 }

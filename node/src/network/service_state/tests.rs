@@ -45,3 +45,31 @@ fn indexes_follow_changes() {
     assert!(state.delete_service(&("ns".into(), "web".into())));
     assert!(state.by_cluster_ip.is_empty());
 }
+
+proptest::proptest! {
+    /// As the DNS process gets them, and as a checkpoint holds them.
+    #[test]
+    fn changes_lead_from_any_state_to_any_other(
+        states in proptest::collection::vec(proptest::collection::vec((0..4_u8, 0..3_u8), 0..6), 1..5),
+    ) {
+        let (mut copy, mut sent) = (ServiceState::default(), Snapshot::default());
+        for objects in states {
+            let mut state = ServiceState::default();
+            for (name, variant) in objects {
+                let spec = json!({"clusterIP": format!("10.43.{name}.{variant}"), "loadBalancerSourceRanges": ["192.0.2.0/24"]});
+                state.apply_service(service(json!({"metadata": {"namespace": "ns", "name": format!("s{name}")}, "spec": spec})));
+                state.apply_slice(slice(&format!("e{variant}"), &format!("10.42.0.{name}")));
+            }
+            let now = state.snapshot();
+            for change in now.changes_since(&sent) {
+                let text = serde_json::to_string(&change).expect("JSON");
+                copy.apply(serde_json::from_str(&text).expect("a change"));
+            }
+            assert_eq!(copy.snapshot(), now);
+            assert_eq!(copy.by_cluster_ip, state.by_cluster_ip);
+            assert_eq!(copy.by_endpoint, state.by_endpoint);
+            assert_eq!(copy.snapshot().changes_since(&now), []);
+            sent = now;
+        }
+    }
+}
