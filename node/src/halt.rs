@@ -1,5 +1,5 @@
-//! Ends what a stopped agent leaves running on purpose: containers, mounts, the cluster DNS and the pod network. It touches only what the agent's
-//! directory shows to be that agent's, since other runtimes may share the machine.
+//! Ends what a stopped agent leaves running on purpose: containers, mounts, the cluster DNS and the pod network. It touches only
+//! what the agent's directory shows to be that agent's, since other runtimes may share the machine.
 
 mod processes;
 

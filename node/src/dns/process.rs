@@ -6,7 +6,6 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use tokio::time::timeout;
 
 use super::socket::Sockets;
 use super::{COMMAND, DnsConfig};
-use crate::containerd::Process;
+use crate::containerd::{Process, same_file};
 
 /// The first word of its command line.
 const NAME: &str = "xebec-dns";
@@ -66,11 +65,6 @@ pub(super) fn find(agent_dir: &Path) -> Vec<Process> {
     };
     let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     all.filter_map(one).collect()
-}
-
-fn same_file(a: &Path, b: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
-    identity(a).is_some_and(|a| Some(a) == identity(b))
 }
 
 /// Copies of a process's sockets, if they serve this address in this network namespace.
