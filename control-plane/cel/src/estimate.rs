@@ -28,7 +28,7 @@ struct Known {
     elements: Option<Elements>,
     path: Path,
     /// Of a whole number that is written out.
-    number: Option<u64>,
+    number: Option<i64>,
 }
 
 /// The sizes of what a list or a map holds.
@@ -131,7 +131,7 @@ impl<'c, 's> Estimator<'c, 's> {
             Kind::Literal(value) => Known {
                 size: Some(Range::fixed(value.size())),
                 number: match value {
-                    Value::Int(number) => Some(u64::try_from(*number).unwrap_or(0)),
+                    Value::Int(number) => Some(*number),
                     _ => None,
                 },
                 ..Known::default()
@@ -151,9 +151,11 @@ impl<'c, 's> Estimator<'c, 's> {
                 target,
                 arguments,
             } => {
+                let parts = target.as_deref().into_iter().chain(arguments);
+                let types: Vec<_> = parts.map(|part| self.kind_of(part)).collect();
                 let target = target.as_deref().map(|target| self.visit(target));
                 let arguments: Vec<_> = arguments.iter().map(|part| self.visit(part)).collect();
-                self.call(expression, name, target, arguments)
+                self.call(expression, name, target, arguments, &types)
             }
             Kind::Logic { terms, .. } => {
                 let costs = terms.iter().map(|term| self.visit(term).cost);
@@ -233,6 +235,8 @@ impl<'c, 's> Estimator<'c, 's> {
         let pushed = self.push_elements(fold, &range);
         let filter = fold.filter.as_ref().map(|filter| self.visit(filter).cost);
         let step = self.visit(&fold.step);
+        let first = &self.locals[self.locals.len() - pushed];
+        let first_size = self.size_at(&first.path).or(first.size);
         self.locals.truncate(self.locals.len() - pushed);
 
         // Upstream's accumulator costs one wherever it is named.
@@ -261,12 +265,10 @@ impl<'c, 's> Estimator<'c, 's> {
         let element = match fold.kind {
             FoldKind::List => Some(step.size_or_unknown()),
             // The elements themselves.
-            FoldKind::Filter => {
-                let element = range.elements.map(|elements| elements.value);
-                let mut path = range.path.clone();
-                path.push(Step::Items);
-                Some(self.size_at(&path).or(element).unwrap_or(UNKNOWN))
-            }
+            FoldKind::Filter => Some(first_size.unwrap_or(match self.kind_of(&fold.range) {
+                Type::List(items) if is_scalar(items) => ONE,
+                _ => UNKNOWN,
+            })),
             _ => None,
         };
         Known {
@@ -385,8 +387,8 @@ impl<'c, 's> Estimator<'c, 's> {
         let pairs = (count * count).scaled(if is_text { 2.1 } else { 2.0 });
         Known {
             cost: target.cost + keys + pairs + Range::fixed(NEW_LIST + 1 + NEW_LIST + 1),
-            size: Some(count),
-            elements: target.elements,
+            // Upstream takes the number of comparisons for the size of a sorted list.
+            size: Some(count * count),
             ..Known::default()
         }
     }
@@ -398,6 +400,7 @@ impl<'c, 's> Estimator<'c, 's> {
         name: &str,
         target: Option<Known>,
         arguments: Vec<Known>,
+        types: &[&'c Type<'s>],
     ) -> Known {
         if name == "dyn"
             && let [argument] = &arguments[..]
@@ -424,6 +427,7 @@ impl<'c, 's> Estimator<'c, 's> {
                 overload,
                 target: target.as_ref(),
                 arguments: &arguments,
+                types,
                 estimator: &*self,
             };
             let (own, size) = call.estimate();

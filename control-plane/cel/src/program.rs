@@ -3,8 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use regex::Regex;
-
 use crate::activation::{Activation, Budget, LIMIT_PER_EVALUATION};
 use crate::ast::{BindKind, FoldKind};
 use crate::checker::Checked;
@@ -66,7 +64,7 @@ struct CallNode {
 
 struct MatchNode {
     pattern: Pattern,
-    compiled: Regex,
+    compiled: crate::regexp::Regexp,
     arguments: Box<[Node]>,
 }
 

@@ -53,7 +53,10 @@ impl Schema for Node {
             ),
             (Some("string"), Some("date-time"), _) => Shape::DateTime,
             (Some("string"), Some("duration"), _) => Shape::Duration,
+            (Some("string"), Some("date"), _) => Shape::Date,
+            (Some("string"), Some("byte"), _) => Shape::Bytes,
             (Some("string"), ..) => Shape::String,
+            (None, ..) if self.json["x-kubernetes-int-or-string"] == true => Shape::IntOrString,
             (Some("integer"), ..) => Shape::Integer,
             (Some("number"), ..) => Shape::Number,
             (Some("boolean"), ..) => Shape::Boolean,
@@ -78,6 +81,11 @@ impl Schema for Node {
 
     fn is_nullable(&self) -> bool {
         self.json["nullable"] == true
+    }
+
+    fn longest_choice(&self) -> Option<usize> {
+        let choices = self.json["enum"].as_array()?.iter();
+        choices.filter_map(Json::as_str).map(str::len).max()
     }
 
     fn max_size(&self) -> Option<i64> {
@@ -194,6 +202,27 @@ fn costs_follow_the_limits_of_the_schema() {
     assert_eq!(cost("self.spec.min > 1"), 4);
     assert!(cost("self.spec.names.all(n, n.contains('a'))") < 1000);
     assert!(cost("self.spec.ports.all(p, self.spec.ports.exists(q, p != q))") > 1_000_000);
+}
+
+#[test]
+fn estimated_costs_are_upstreams() {
+    let schema = Node::new(serde_json::from_str(include_str!("costs.json")).expect("JSON"));
+    let environment = Environment::for_rule(&schema, false).expect("an object has a type");
+    let rows = include_str!("costs.txt").lines();
+    let mut wrong = Vec::new();
+    for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
+        let (expected, rule) = row.split_once(' ').expect("two columns");
+        let found = match environment.check(rule.trim()).map(|rule| rule.cost().max) {
+            Ok(cost @ ..4996) => cost.to_string(),
+            Ok(..990_000) => "large".to_owned(),
+            Ok(_) => "unbounded".to_owned(),
+            Err(issues) => issues.to_string(),
+        };
+        if found != expected {
+            wrong.push(format!("{row}: found {found}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]

@@ -61,6 +61,7 @@ pub use names::{
     path_segment_errors, port_name_errors, port_number_errors, qualified_name_errors,
     underscored_subdomain_errors, wildcard_subdomain_errors,
 };
+pub use nesting::MAX_VALUES;
 pub use openapi::{CustomKind, custom_definition_name, field_description, write_custom_openapi_v3};
 pub use openapi::{
     OpenApiParts, openapi_v2, openapi_v2_protobuf, openapi_v3_hash, openapi_v3_index,

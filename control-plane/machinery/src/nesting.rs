@@ -9,7 +9,7 @@ use serde_json::Value;
 pub(crate) const MAX_DEPTH: usize = 127;
 
 /// Values that the document of a request may hold. The largest objects have some ten thousand.
-pub(crate) const MAX_VALUES: usize = 500_000;
+pub const MAX_VALUES: usize = 500_000;
 
 /// Lists and maps within each other; adds the number of all values to `values`.
 pub(crate) fn depth(value: &Value, values: &mut usize) -> usize {

@@ -9,6 +9,7 @@ mod defaults;
 mod expressions;
 mod internal_form;
 mod names;
+mod patterns;
 mod ratchet;
 mod schema;
 mod spec;
@@ -90,11 +91,21 @@ pub fn validate_definition(object: &Value, errors: &mut FieldErrors) {
         let path = FieldPath::root("metadata.name");
         errors.push(FieldError::invalid(&path, object.name(), detail));
     }
-    validate(object, None, &Options::create(), errors);
+    match patterns::check_sum(&Spec::new(object)) {
+        Some(error) => errors.push(error),
+        None => validate(object, None, &Options::create(), errors),
+    }
 }
 
 /// The same for a change. Rules that the old one broke already are not held against the new one.
 pub fn validate_definition_update(object: &Value, old: &Value, errors: &mut FieldErrors) {
+    let versions = ["spec", "versions"];
+    if object.field(&versions) != old.field(&versions)
+        && let Some(error) = patterns::check_sum(&Spec::new(object))
+    {
+        errors.push(error);
+        return;
+    }
     let options = Options::update(object, old);
     validate(object, Some(old), &options, errors);
 }

@@ -10,6 +10,7 @@ mod evaluate;
 mod expression;
 mod failures;
 mod format;
+mod growth;
 mod later;
 mod lists;
 mod path;
@@ -31,7 +32,6 @@ pub(crate) use expression::{Rule, with_environment};
 pub(crate) use format::Format;
 pub(crate) use later::Schemas;
 pub(crate) use path::NOWHERE;
-pub(crate) use pattern::compile as compile_pattern;
 pub use place::{Merge, Place};
 
 /// The schema of one version. Clones share it.
@@ -76,9 +76,28 @@ impl Schema {
     /// defaults come. Answers what went, for `fieldValidation`.
     ///
     /// # Errors
-    /// Malformed metadata, of the object or of one that is embedded in it.
+    /// Malformed metadata, of the object or of one that is embedded in it; defaults that make it larger than a request may be.
     pub fn complete(&self, object: &mut Value) -> Result<Vec<StrictError>, DecodeError> {
-        let unknown = complete::fit(object, self.node(), Malformed::Refuse)?;
+        self.completed(object, false)
+    }
+
+    /// The same for the result of a server-side apply. As upstream, it keeps its nulls, which validation then refuses.
+    ///
+    /// # Errors
+    /// As [`Schema::complete`].
+    pub fn complete_applied(&self, object: &mut Value) -> Result<Vec<StrictError>, DecodeError> {
+        self.completed(object, true)
+    }
+
+    fn completed(
+        &self,
+        object: &mut Value,
+        keep_nulls: bool,
+    ) -> Result<Vec<StrictError>, DecodeError> {
+        let unknown = complete::fit(object, self.node(), Malformed::Refuse, keep_nulls)?;
+        if !growth::has_room(object, self.node()) {
+            return Err(DecodeError::Text(growth::too_large()));
+        }
         complete::fill(object, self.node());
         Ok(unknown)
     }
@@ -87,21 +106,23 @@ impl Schema {
     /// version in which a client wrote the object are in it, and those of the version in which it is stored.
     pub fn fit(&self, object: &mut Value) {
         // Nothing is refused, hence nothing fails.
-        let _ = complete::fit(object, self.node(), Malformed::Drop);
+        let _ = complete::fit(object, self.node(), Malformed::Drop, false);
     }
 
     /// The same for an object from the store, which may have been written under another schema: malformed metadata goes, too.
     pub fn restore(&self, object: &mut Value) {
         self.fit(object);
-        complete::fill(object, self.node());
+        self.fill(object);
         if object.generation() == 0 {
             object.set(&["metadata", "generation"], 1);
         }
     }
 
-    /// Fills in defaults alone.
+    /// Fills in defaults alone; none if they would make the object larger than a request may be.
     pub fn fill(&self, object: &mut Value) {
-        complete::fill(object, self.node());
+        if growth::has_room(object, self.node()) {
+            complete::fill(object, self.node());
+        }
     }
 
     /// Whether an object can lack anything that the schema fills in. Where it cannot, objects that were stored under this

@@ -99,3 +99,80 @@ fn what_was_taken_before_stays_changeable() {
         [r#"spec.group: Invalid value: "example.com": field is immutable"#]
     );
 }
+
+/// Lists within lists, each with ten items by default.
+fn nested_defaults(depth: usize) -> Value {
+    let leaf = json!({"type": "string", "default": "a"});
+    (0..depth).fold(leaf, |inner, _| {
+        let items = json!({"type": "object", "properties": {"a": inner}});
+        json!({"type": "array", "default": vec![json!({}); 10], "items": items})
+    })
+}
+
+#[test]
+fn a_default_with_its_own_defaults_is_no_larger_than_a_request() {
+    assert_eq!(
+        errors(&definition(nested_defaults(4))),
+        Vec::<String>::new()
+    );
+    let found = errors(&definition(nested_defaults(25)));
+    let expected =
+        "properties[a].default: Forbidden: with the defaults of its schema it would have more than";
+    assert!(found[0].contains(expected), "{found:?}");
+}
+
+#[test]
+fn defaults_never_make_an_object_larger_than_a_request() {
+    let text = json!({"type": "string", "default": "x".repeat(1000)});
+    let list = |items: Value| json!({"type": "array", "items": items});
+    let with_text = json!({"type": "object", "properties": {"text": text}});
+    let entries =
+        |count: usize| -> Value { (0..count).map(|n| (n.to_string(), json!({}))).collect() };
+    for (field, fits, too_large) in [
+        (
+            list(with_text.clone()),
+            json!(vec![json!({}); 2000]),
+            json!(vec![json!({}); 4000]),
+        ),
+        (list(text), json!(vec![(); 2000]), json!(vec![(); 4000])),
+        (
+            json!({"type": "object", "additionalProperties": with_text}),
+            entries(2000),
+            entries(4000),
+        ),
+        (nested_defaults(25), json!([]), json!([{}])),
+    ] {
+        let definition = structural::Definition::new(&definition(field));
+        let schema = &definition.versions[0].schema;
+        let object = |value| json!({"metadata": {"generation": 1}, "spec": {"a": value}});
+        schema.complete(&mut object(fits)).expect("it has room");
+        let mut stored = object(too_large);
+        schema.complete(&mut stored.clone()).expect_err("too large");
+        let before = stored.clone();
+        schema.restore(&mut stored);
+        assert!(stored == before, "a stored object is read without defaults");
+    }
+}
+
+#[test]
+fn the_patterns_of_a_crd_have_one_limit_together() {
+    let with = |count: usize, pattern: &dyn Fn(usize) -> String| {
+        let field = |n: usize| {
+            (
+                format!("f{n}"),
+                json!({"type": "string", "pattern": pattern(n)}),
+            )
+        };
+        let properties: Value = (0..count).map(field).collect();
+        errors(&definition(
+            json!({"type": "object", "properties": properties}),
+        ))
+    };
+    let letters = |n| format!(r"^\pL{{200}}{n}$");
+    assert_eq!(with(40, &letters), Vec::<String>::new());
+    let large = |n| format!("{}{n}", ".{1000}".repeat(10));
+    let slow = |_| r"(?i)\pL".to_owned();
+    for found in [with(10, &large), with(1000, &slow)] {
+        assert!(found[0].contains("together are too large"), "{found:?}");
+    }
+}

@@ -11,8 +11,13 @@ pub(super) struct Call<'a, 'c, 's> {
     pub(super) overload: &'static Overload,
     pub(super) target: Option<&'a Known>,
     pub(super) arguments: &'a [Known],
+    /// What the checker found for the target and the arguments; an overload's own types are narrower for `dyn`.
+    pub(super) types: &'a [&'c Type<'s>],
     pub(super) estimator: &'a Estimator<'c, 's>,
 }
+
+/// The longest name of a format.
+const MAX_FORMAT_SIZE: u64 = 64;
 
 type Estimate = (Range, Option<Range>);
 
@@ -29,7 +34,6 @@ impl Call<'_, '_, '_> {
 
     /// The cost of the call itself, without its arguments.
     pub(super) fn estimate(&self) -> Estimate {
-        let first_is_text = matches!(self.first_type(), Type::String | Type::Bytes);
         let read = |index: usize| self.size(index).scaled(READ);
         match self.function.price {
             Price::Fixed(cost) => (Range::fixed(cost), None),
@@ -56,16 +60,9 @@ impl Call<'_, '_, '_> {
             Price::ReadTwice => (self.size(0).scaled(2.0 * READ), None),
             Price::Rewrite => (read(0), Some(self.size(0))),
             Price::Replace => (self.size(0).scaled(2.0 * READ), Some(self.replaced())),
-            Price::Split => {
-                let parts = Range {
-                    min: 0,
-                    max: self.size(0).max,
-                };
-                (self.size(0).scaled(2.0 * READ), Some(parts))
-            }
+            Price::Split => self.split(),
             Price::Join => self.join(),
-            Price::Elements if first_is_text => (read(0), None),
-            Price::Elements => (self.size(0) * self.element(), None),
+            Price::Elements => (self.elements(), None),
             Price::Selector => {
                 let size = self.size(1);
                 let requirements = size.scaled(0.5).scaled(50.0);
@@ -131,7 +128,26 @@ impl Call<'_, '_, '_> {
         }
     }
 
+    /// `==` between two values of one of Kubernetes' own types. Upstream has no such row for `!=`.
+    fn library_equality(&self) -> Option<Range> {
+        let ("_==_", [Type::Library(left), Type::Library(right)]) =
+            (self.function.name, self.types)
+        else {
+            return None;
+        };
+        let max = match left {
+            _ if left != right => return None,
+            LibraryType::Format => MAX_FORMAT_SIZE,
+            LibraryType::Url => self.arguments.get(1)?.size.map_or(1, |size| size.max),
+            _ => return Some(ONE),
+        };
+        Some(Range { min: 1, max }.scaled(READ))
+    }
+
     fn compare(&self) -> Range {
+        if let Some(cost) = self.library_equality() {
+            return cost;
+        }
         let equality = matches!(self.function.name, "_==_" | "_!=_");
         if !equality && !matches!(self.first_type(), Type::String | Type::Bytes) {
             return ONE;
@@ -177,19 +193,30 @@ impl Call<'_, '_, '_> {
         self.estimator.size_at(&path).unwrap_or(UNKNOWN)
     }
 
-    /// What it costs to compare one element.
-    fn element(&self) -> Range {
-        match self.first_type() {
-            Type::List(items) if matches!(**items, Type::String | Type::Bytes) => {
-                self.element_size().scaled(READ) + ONE
+    /// One pass over a list; what is not known to be one counts as a text.
+    fn elements(&self) -> Range {
+        match self.types.first() {
+            Some(Type::List(items)) if matches!(**items, Type::String | Type::Bytes) => {
+                self.size(0) * (self.element_size().scaled(READ) + ONE)
             }
-            _ => ONE,
+            Some(Type::List(_)) => self.size(0),
+            _ => self.size(0).scaled(READ),
         }
+    }
+
+    fn split(&self) -> Estimate {
+        let limit = self.arguments.get(1).and_then(|limit| limit.number);
+        // A negative limit is none, and counts as a huge one.
+        let max = limit.map_or(self.size(0).max, i64::cast_unsigned);
+        (self.size(0).scaled(2.0 * READ), Some(Range { min: 0, max }))
     }
 
     fn join(&self) -> Estimate {
         let count = self.size(0);
-        let mut size = count * self.element_size();
+        let mut size = match self.types.first() {
+            Some(Type::List(_)) => count * self.element_size(),
+            _ => Range::default(),
+        };
         if !self.arguments.is_empty() {
             let between = Range {
                 min: count.min.saturating_sub(1),
@@ -219,17 +246,15 @@ impl Call<'_, '_, '_> {
             Some(Type::List(items)) => matches!(**items, Type::String | Type::Bytes),
             _ => false,
         };
-        let number = |index: usize| self.arguments.get(index).and_then(|known| known.number);
+        let number = |index: usize| Some(self.arguments.get(index)?.number?.max(0).unsigned_abs());
         let (factor, made) = match self.function.name {
             "slice" => {
                 let end = number(1).unwrap_or(size.max);
-                (
-                    1.0,
-                    Range::fixed(end.saturating_sub(number(0).unwrap_or(0))),
-                )
+                (1.0, Range::fixed(end.wrapping_sub(number(0).unwrap_or(0))))
             }
             "lists.range" => (1.0, Range::fixed(number(0).unwrap_or(u64::MAX))),
-            "flatten" => (number(0).unwrap_or(1) as f64, size),
+            "flatten" if self.arguments.is_empty() => (1.0, size),
+            "flatten" => (number(0).unwrap_or(u64::MAX) as f64, size),
             "sort" if text(self.overload.arguments.last()) => (2.0 + READ, size * size),
             "sort" | "distinct" => (2.0, size * size),
             _ => (1.0, size),

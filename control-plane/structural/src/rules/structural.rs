@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath};
+use cel::Regexp;
 use serde_json::{Value, json};
 
 use crate::props::{Additional, Props};
-use crate::schema::compile_pattern;
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
@@ -204,7 +204,7 @@ fn value_validation(
     }
     let pattern = schema.text("pattern");
     if !pattern.is_empty()
-        && let Err(problem) = compile_pattern(pattern)
+        && let Err(problem) = Regexp::new(pattern)
     {
         let detail = format!("must be a valid regular expression, but isn't: {problem}");
         errors.push(FieldError::invalid(&path.child("pattern"), pattern, detail));

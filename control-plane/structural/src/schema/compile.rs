@@ -12,6 +12,7 @@ use super::compiled::{Additional, Check, Marks, Node, Types};
 use super::complete::{prune, settle_numbers};
 use super::expression::Rules;
 use super::format::Format;
+use super::growth::Size;
 use super::pattern::Pattern;
 use crate::props::{self, Props};
 
@@ -56,6 +57,7 @@ impl Compiler {
             additional,
             items: props.schema("items").map(|items| self.node(items)),
             default: None,
+            default_size: Size::default(),
             keys: props
                 .texts("x-kubernetes-list-map-keys")
                 .map(str::to_owned)
@@ -70,6 +72,9 @@ impl Compiler {
             settle_numbers(&mut default);
             Box::new(default)
         });
+        if let Some(default) = &node.default {
+            node.default_size = Size::filled(default, &node);
+        }
         self.shared(node)
     }
 

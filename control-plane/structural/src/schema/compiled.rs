@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::expression::Rules;
 use super::format::Format;
+use super::growth::Size;
 use super::pattern::Pattern;
 
 /// The JSON types that a value may have. None at all means any.
@@ -114,6 +115,8 @@ pub(crate) struct Node {
     pub items: Option<Arc<Node>>,
     /// Without what the schema would prune.
     pub default: Option<Box<Value>>,
+    /// Of the default with the defaults within it; zero without one.
+    pub default_size: Size,
     /// `x-kubernetes-list-map-keys`
     pub keys: Box<[String]>,
     /// In the order in which they are checked.
@@ -174,6 +177,7 @@ impl Node {
             additional: Additional::Unset,
             items: None,
             default: None,
+            default_size: Size::default(),
             keys: Box::default(),
             checks: Box::default(),
             rules: None,

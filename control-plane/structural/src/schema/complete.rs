@@ -28,10 +28,10 @@ pub(super) fn object_meta() -> TypeId {
 }
 
 /// Takes out of an object what its schema does not know; answers the paths of that, sorted.
-pub(super) fn prune_object(object: &mut Value, root: &Node) -> Vec<String> {
+pub(super) fn prune_object(object: &mut Value, root: &Node, keep_nulls: bool) -> Vec<String> {
     let mut pruner = Pruner {
         unknown: Some(Vec::new()),
-        keep_nulls: false,
+        keep_nulls,
     };
     if let Value::Object(map) = object {
         pruner.object(map, root, root.marks.preserve, true, &Path::ROOT);
@@ -330,6 +330,7 @@ pub(super) fn fit(
     object: &mut Value,
     root: &Node,
     malformed: Malformed,
+    keep_nulls: bool,
 ) -> Result<Vec<StrictError>, DecodeError> {
     let mut found = Vec::new();
     if let Value::Object(map) = object {
@@ -340,7 +341,7 @@ pub(super) fn fit(
         }));
     }
     found.extend(
-        prune_object(object, root)
+        prune_object(object, root, keep_nulls)
             .into_iter()
             .map(StrictError::Unknown),
     );

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::compiled::{Node, Types};
 use super::complete::{Malformed, coerce, prune};
-use super::{check, embedded, evaluate};
+use super::{check, embedded, evaluate, growth};
 use crate::props::Props;
 
 /// What is said of a default that its schema would prune.
@@ -27,6 +27,9 @@ pub(super) fn check_defaults(
     if let Some(default) = schema.get("default") {
         let path = path.child("default");
         let mut found = FieldErrors::new();
+        if node.default_size.is_too_large() {
+            found.push(FieldError::forbidden(&path, growth::too_large()));
+        }
         if let (true, Value::Object(map)) = (root, default) {
             embedded::check_resource(map, &path, &mut found);
         }

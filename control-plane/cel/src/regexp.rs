@@ -1,0 +1,203 @@
+//! Regular expressions in Go's syntax (RE2), for `pattern` in schemas and for CEL's functions.
+//!
+//! Matching takes time in proportion to the text. An expression is checked and measured when it is read, and compiled when it is
+//! first used. The compiled expressions of the whole process share one limit.
+
+mod alphabet;
+mod translate;
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use regex::{Regex, RegexBuilder};
+use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::utf8::Utf8Sequences;
+
+use alphabet::Alphabet;
+
+/// Bytes of an expression. Some parts are looked for up to its end.
+const MAX_LENGTH: usize = 64 << 10;
+/// Steps, of some ten nanoseconds each, that reading one expression may take.
+const MAX_STEPS: usize = 100_000_000;
+/// The size of one expression: about the states of its automaton, of some fifty bytes each.
+const MAX_SIZE: usize = 500_000;
+/// What the smallest expression counts for.
+const BASE_SIZE: usize = 200;
+/// The size of all compiled expressions that are kept. Further ones are compiled for each use.
+const KEPT_SIZE_LIMIT: usize = 4_000_000;
+/// A backstop for the compiler, well above what [`MAX_SIZE`] takes.
+const MAX_COMPILED_BYTES: usize = 64 << 20;
+/// Bytes that matching may keep for each thread, for each unit of size and at most.
+const CACHE_BYTES_PER_SIZE: usize = 256;
+const MAX_CACHE_BYTES: usize = 512 << 10;
+
+static KEPT_SIZE: AtomicUsize = AtomicUsize::new(0);
+
+/// Why a text is no regular expression, in Go's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RegexpError {
+    #[error("error parsing regexp: {0}")]
+    Syntax(String),
+    #[error("error parsing regexp: expression too large")]
+    TooLarge,
+}
+
+/// A valid regular expression.
+#[derive(Debug)]
+pub struct Regexp {
+    /// In the syntax of the `regex` crate.
+    translated: Box<str>,
+    size: usize,
+    kept: OnceLock<Option<Compiled>>,
+}
+
+#[derive(Debug)]
+struct Compiled {
+    regex: Regex,
+    alphabet: Option<Alphabet>,
+}
+
+impl Regexp {
+    /// # Errors
+    /// Wrong syntax, or an expression beyond the limits.
+    pub fn new(pattern: &str) -> Result<Regexp, RegexpError> {
+        let (translated, _) = translated(pattern)?;
+        let (expression, alphabet) = parse(&translated)?;
+        let table = alphabet.map_or(0, |alphabet| alphabet.bytes() / 50);
+        match states(&expression).saturating_add(BASE_SIZE + table) {
+            size @ ..=MAX_SIZE => Ok(Regexp {
+                translated: translated.into(),
+                size,
+                kept: OnceLock::new(),
+            }),
+            _ => Err(RegexpError::TooLarge),
+        }
+    }
+
+    /// The work of [`Regexp::new`], in steps of some ten nanoseconds. It is told in time proportional to the length.
+    pub fn steps_to_read(pattern: &str) -> usize {
+        translated(pattern).map_or(pattern.len(), |(_, steps)| steps)
+    }
+
+    /// A measure of the time and memory that compiling takes: about the states of the automaton.
+    pub fn size(&self) -> usize {
+        self.size
+    }
+
+    /// Whether the next match needs no compiling.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.kept().is_some()
+    }
+
+    /// Whether it matches anywhere in the text.
+    ///
+    /// # Errors
+    /// The compiler found it larger than it was measured.
+    pub fn is_match(&self, text: &str) -> Result<bool, RegexpError> {
+        self.search(text, Regex::is_match)
+    }
+
+    /// The places of the first matches.
+    pub(crate) fn find(&self, text: &str, most: usize) -> Result<Vec<Range<usize>>, RegexpError> {
+        self.search(text, |regex, text| {
+            let found = regex.find_iter(text).take(most);
+            found.map(|found| found.range()).collect()
+        })
+    }
+
+    fn search<T>(&self, text: &str, search: impl Fn(&Regex, &str) -> T) -> Result<T, RegexpError> {
+        let with = |compiled: &Compiled| {
+            let alphabet = compiled.alphabet.as_ref();
+            let text = alphabet.map_or(Cow::Borrowed(text), |alphabet| alphabet.text(text));
+            search(&compiled.regex, &text)
+        };
+        match self.kept() {
+            Some(compiled) => Ok(with(compiled)),
+            None => Ok(with(&self.compile()?)),
+        }
+    }
+
+    fn kept(&self) -> Option<&Compiled> {
+        let has_room = || KEPT_SIZE.load(Ordering::Relaxed) + self.size <= KEPT_SIZE_LIMIT;
+        if self.kept.get().is_none() && !has_room() {
+            return None;
+        }
+        let keep = || {
+            KEPT_SIZE.fetch_add(self.size, Ordering::Relaxed);
+            self.compile().ok()
+        };
+        self.kept.get_or_init(keep).as_ref()
+    }
+
+    fn compile(&self) -> Result<Compiled, RegexpError> {
+        let (expression, alphabet) = parse(&self.translated)?;
+        let source = match alphabet {
+            Some(_) => Cow::Owned(expression.to_string()),
+            None => Cow::Borrowed(&*self.translated),
+        };
+        let regex = RegexBuilder::new(&source)
+            .size_limit(MAX_COMPILED_BYTES)
+            .dfa_size_limit((self.size * CACHE_BYTES_PER_SIZE).min(MAX_CACHE_BYTES))
+            .build()
+            .map_err(|_| RegexpError::TooLarge)?;
+        Ok(Compiled { regex, alphabet })
+    }
+}
+
+impl Drop for Regexp {
+    fn drop(&mut self) {
+        if self.kept.get().is_some() {
+            KEPT_SIZE.fetch_sub(self.size, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The expression in the syntax of the `regex` crate, and the steps that parsing it takes.
+fn translated(pattern: &str) -> Result<(String, usize), RegexpError> {
+    if pattern.len() > MAX_LENGTH {
+        return Err(RegexpError::TooLarge);
+    }
+    match translate::translate(pattern).map_err(RegexpError::Syntax)? {
+        (_, steps) if steps > MAX_STEPS => Err(RegexpError::TooLarge),
+        translated => Ok(translated),
+    }
+}
+
+/// What the translator lets through fails only by its depth.
+fn parse(translated: &str) -> Result<(Hir, Option<Alphabet>), RegexpError> {
+    let expression = regex_syntax::parse(translated).map_err(|_| RegexpError::TooLarge)?;
+    Ok(match Alphabet::of(&expression) {
+        Some(alphabet) => (alphabet.expression(&expression), Some(alphabet)),
+        None => (expression, None),
+    })
+}
+
+fn states(expression: &Hir) -> usize {
+    match expression.kind() {
+        HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Class(Class::Unicode(class)) => {
+            let sequences = class
+                .iter()
+                .flat_map(|r| Utf8Sequences::new(r.start(), r.end()));
+            // Ranges of ASCII share one state, and take a few bytes each.
+            let (ascii, wide): (Vec<_>, Vec<_>) = sequences.partition(|bytes| bytes.len() == 1);
+            1 + ascii.len() / 4 + wide.iter().map(|bytes| bytes.len()).sum::<usize>()
+        }
+        HirKind::Repetition(repetition) => {
+            let times = repetition.max.unwrap_or(repetition.min).max(1) as usize;
+            states(&repetition.sub)
+                .saturating_add(1)
+                .saturating_mul(times)
+        }
+        other => other
+            .subs()
+            .iter()
+            .map(states)
+            .fold(1, usize::saturating_add),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+//! Shrinks Unicode to the characters that one expression can tell apart.
+//!
+//! The `regex` crate matches bytes. It expands `\pL` to thousands of states, and does so again for each repetition, so that
+//! `\pL{253}` takes tens of megabytes where Go needs 253 instructions. But an expression treats most characters alike. Here each
+//! such group gets one stand-in, in the expression and in the text. A stand-in has as many bytes in UTF-8 as its characters, and
+//! ASCII stays as it is, so offsets and word boundaries do not change.
+
+use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap};
+
+use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition};
+
+/// The first characters with two, three and four bytes.
+const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
+/// The first character behind the surrogates.
+const AFTER_SURROGATES: u32 = 0xE000;
+/// Ranges beyond ASCII from which on a class is worth the effort.
+const MANY_RANGES: usize = 8;
+/// Different classes and characters beyond ASCII that are told apart. The effort grows with their number times their ranges.
+const MAX_SETS: usize = 512;
+
+/// Characters beyond ASCII, as half-open ranges.
+type Set = Vec<(u32, u32)>;
+
+/// The stand-ins of all characters beyond ASCII.
+#[derive(Debug)]
+pub(super) struct Alphabet {
+    /// The first character of each run, ascending, with the stand-in of the run.
+    runs: Box<[(u32, char)]>,
+}
+
+impl Alphabet {
+    /// `None` for an expression that is small without one.
+    pub(super) fn of(expression: &Hir) -> Option<Alphabet> {
+        let mut sets = BTreeSet::new();
+        collect(expression, &mut sets);
+        if sets.len() > MAX_SETS || sets.iter().all(|set| set.len() < MANY_RANGES) {
+            return None;
+        }
+        let bounds = sets.iter().flatten().flat_map(|(from, to)| [*from, *to]);
+        let starts: BTreeSet<u32> = bounds.chain(WIDTHS).collect();
+        let is_character = |start: &u32| char::from_u32(*start).is_some();
+        let starts: Vec<u32> = starts.into_iter().filter(is_character).collect();
+        // Each set splits the groups that it covers in part.
+        let mut groups: Vec<usize> = starts.iter().map(|start| width(*start)).collect();
+        let mut known = WIDTHS.len();
+        for set in &sets {
+            let mut split = HashMap::new();
+            for (from, to) in set {
+                let [from, to] = [from, to].map(|end| starts.partition_point(|start| start < end));
+                for group in &mut groups[from..to] {
+                    let next = known + split.len();
+                    *group = *split.entry(*group).or_insert(next);
+                }
+            }
+            known += split.len();
+        }
+        let (mut stand_ins, mut free) = (HashMap::new(), WIDTHS);
+        let mut runs = Vec::with_capacity(starts.len());
+        for (start, group) in starts.into_iter().zip(groups) {
+            let code = *stand_ins.entry(group).or_insert_with(|| {
+                free[width(start)] += 1;
+                free[width(start)] - 1
+            });
+            runs.push((start, char::from_u32(code)?));
+        }
+        Some(Alphabet { runs: runs.into() })
+    }
+
+    /// Bytes that it takes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.runs)
+    }
+
+    /// The index of the run that holds a character beyond ASCII.
+    fn run(&self, code: u32) -> usize {
+        self.runs.partition_point(|(start, _)| *start <= code) - 1
+    }
+
+    /// A text with the stand-ins of its characters.
+    pub(super) fn text<'t>(&self, text: &'t str) -> Cow<'t, str> {
+        if text.is_ascii() {
+            return Cow::Borrowed(text);
+        }
+        let stand_in = |c: char| match c.is_ascii() {
+            true => c,
+            false => self.runs[self.run(c.into())].1,
+        };
+        Cow::Owned(text.chars().map(stand_in).collect())
+    }
+
+    /// The expression that matches the stand-ins of what this one matches.
+    pub(super) fn expression(&self, expression: &Hir) -> Hir {
+        let all = |parts: &[Hir]| -> Vec<Hir> {
+            parts.iter().map(|part| self.expression(part)).collect()
+        };
+        match expression.kind() {
+            HirKind::Literal(literal) => {
+                let text = String::from_utf8_lossy(&literal.0);
+                Hir::literal(self.text(&text).as_bytes())
+            }
+            HirKind::Class(Class::Unicode(class)) => Hir::class(Class::Unicode(self.class(class))),
+            HirKind::Repetition(repetition) => Hir::repetition(Repetition {
+                sub: Box::new(self.expression(&repetition.sub)),
+                ..*repetition
+            }),
+            HirKind::Capture(capture) => self.expression(&capture.sub),
+            HirKind::Concat(parts) => Hir::concat(all(parts)),
+            HirKind::Alternation(parts) => Hir::alternation(all(parts)),
+            HirKind::Empty | HirKind::Look(_) | HirKind::Class(Class::Bytes(_)) => {
+                expression.clone()
+            }
+        }
+    }
+
+    fn class(&self, class: &ClassUnicode) -> ClassUnicode {
+        let ascii = class.iter().filter(|range| range.start().is_ascii());
+        let ascii =
+            ascii.map(|range| ClassUnicodeRange::new(range.start(), range.end().min('\x7f')));
+        let runs = beyond_ascii(class).into_iter();
+        let runs = runs.flat_map(|(from, to)| &self.runs[self.run(from)..=self.run(to - 1)]);
+        let stand_ins: BTreeSet<char> = runs.map(|(_, stand_in)| *stand_in).collect();
+        let stand_ins = stand_ins.into_iter().map(|c| ClassUnicodeRange::new(c, c));
+        ClassUnicode::new(ascii.chain(stand_ins))
+    }
+}
+
+/// The index in [`WIDTHS`] of a character beyond ASCII.
+fn width(code: u32) -> usize {
+    WIDTHS.partition_point(|first| *first <= code) - 1
+}
+
+/// The range from one character to another.
+fn half_open(first: char, last: char) -> (u32, u32) {
+    let end = match last {
+        '\u{D7FF}' => AFTER_SURROGATES,
+        last => u32::from(last) + 1,
+    };
+    (u32::from(first).max(WIDTHS[0]), end)
+}
+
+fn beyond_ascii(class: &ClassUnicode) -> Set {
+    let ranges = class.iter().filter(|range| !range.end().is_ascii());
+    ranges
+        .map(|range| half_open(range.start(), range.end()))
+        .collect()
+}
+
+fn collect(expression: &Hir, sets: &mut BTreeSet<Set>) {
+    match expression.kind() {
+        HirKind::Literal(literal) => {
+            let text = String::from_utf8_lossy(&literal.0);
+            let wide = text.chars().filter(|c| !c.is_ascii());
+            sets.extend(wide.map(|c| vec![half_open(c, c)]));
+        }
+        HirKind::Class(Class::Unicode(class)) => drop(sets.insert(beyond_ascii(class))),
+        other => other.subs().iter().for_each(|part| collect(part, sets)),
+    }
+}
