@@ -7,6 +7,7 @@
 mod custom;
 mod definitions;
 mod descriptions;
+mod enums;
 mod operations;
 mod parameters;
 mod protobuf;
@@ -189,6 +190,7 @@ fn hash(table: &KindTable, path: &str) -> String {
     feed(env!("CARGO_PKG_VERSION").as_bytes());
     feed(&Schema::fingerprint().to_le_bytes());
     feed(&descriptions::fingerprint().to_le_bytes());
+    feed(enums::TABLE.as_bytes());
     feed(path.as_bytes());
     let (group, version) = match path.split('/').collect::<Vec<_>>()[..] {
         ["api", version] => (String::new(), version.to_owned()),

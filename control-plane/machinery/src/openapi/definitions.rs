@@ -81,7 +81,8 @@ impl<'a> Writer<'a> {
         }
         if !definition.fields.is_empty() {
             let properties = definition.fields.iter().map(|field| {
-                let property = self.property(field, text.fields.get(field.name));
+                let mut property = self.property(field, text.fields.get(field.name));
+                super::enums::add(definition.name, field.name, &mut property);
                 (field.name.to_owned(), Value::Object(property))
             });
             out.insert("properties".into(), Value::Object(properties.collect()));

@@ -121,6 +121,12 @@ fn schema(value: &Value) -> Message {
     out.text(2, map.get("format"));
     out.text(4, map.get("description"));
     out.texts(19, map.get("required"));
+    let values = map.get("enum").and_then(Value::as_array);
+    for value in values.into_iter().flatten() {
+        let mut any = Message::default();
+        any.bytes(2, format!("{value}\n").as_bytes());
+        out.message(20, any);
+    }
     if let Some(inner) = map.get("additionalProperties") {
         out.message(21, wrap(1, schema(inner)));
     }

@@ -25,6 +25,10 @@ fn plain(value: &mut Value) {
             if map.get("description").is_some_and(Value::is_string) {
                 map.shift_remove("description");
             }
+            // The documents in upstream's repository are written without them.
+            if map.get("enum").is_some_and(Value::is_array) {
+                map.shift_remove("enum");
+            }
             if let Some(Value::Array(required)) = map.get_mut("required") {
                 required.sort_by_key(Value::to_string);
             }
@@ -193,4 +197,16 @@ fn v2_refers_only_to_what_it_defines() {
         "the message begins with swagger and info"
     );
     assert!(encoded.len() > out.len() / 4);
+}
+
+#[test]
+fn fields_and_items_name_their_values() {
+    let core = document("api/v1");
+    let of = |name: &str| &core["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")]["properties"];
+    assert_eq!(
+        of("PodSpec")["restartPolicy"]["enum"],
+        json!(["Always", "Never", "OnFailure"])
+    );
+    let modes = &of("PersistentVolumeClaimSpec")["accessModes"];
+    assert_eq!(modes["items"]["enum"][0], "ReadOnlyMany");
 }
