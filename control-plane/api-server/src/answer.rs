@@ -117,9 +117,9 @@ impl Answer {
     }
 
     /// A `Status` as the whole answer.
-    pub fn of_status(status: &Status, format: Format) -> Self {
+    pub fn of_status(status: &Status, format: Format, is_pretty: bool) -> Self {
         let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut answer = render::refusal(code, format, status.to_json());
+        let mut answer = render::refusal(code, format, is_pretty, status.to_json());
         if let Some(seconds) = status.retry_after_seconds() {
             answer
                 .headers

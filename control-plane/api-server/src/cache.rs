@@ -10,6 +10,7 @@ mod history;
 mod kind_cache;
 mod object;
 mod reader;
+mod type_meta;
 mod watch;
 mod watcher;
 

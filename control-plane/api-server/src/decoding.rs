@@ -12,6 +12,7 @@ use crate::negotiate::{BodyFormat, body_format};
 use crate::options::FieldValidation;
 use crate::protobuf;
 use crate::resource::Resource;
+use crate::types::Types;
 
 /// The kind of object that a body should hold.
 pub(crate) struct Expected<'a> {
@@ -128,13 +129,28 @@ pub(crate) fn object(
 
 /// Checks a value against the resource's type and applies all defaults.
 pub(crate) fn complete(resource: &Resource, value: &mut Value) -> Result<Vec<StrictError>, Status> {
-    complete_or(resource, value, |error| {
-        let expected = Expected {
-            api_version: &resource.api_version,
-            kind: &resource.kind.kind,
-        };
-        not_handled(&expected, &error.to_string())
-    })
+    complete_or(resource, value, |error| malformed(resource, error))
+}
+
+/// As [`complete`], for the result of a server-side apply: a custom resource keeps its nulls.
+pub(crate) fn complete_applied(
+    resource: &Resource,
+    value: &mut Value,
+) -> Result<Vec<StrictError>, Status> {
+    let Types::Custom(version) = &resource.types else {
+        return complete(resource, value);
+    };
+    value.remove_field(&["metadata", "selfLink"]);
+    let found = version.schema.complete_applied(value);
+    found.map_err(|error| malformed(resource, &error))
+}
+
+fn malformed(resource: &Resource, error: &DecodeError) -> Status {
+    let expected = Expected {
+        api_version: &resource.api_version,
+        kind: &resource.kind.kind,
+    };
+    not_handled(&expected, &error.to_string())
 }
 
 /// As [`complete`], with the caller's own answer to a value that does not fit its type.

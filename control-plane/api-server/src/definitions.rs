@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 pub(crate) use follow::Follower;
 pub(crate) use picture::Defined;
-pub(crate) use renewal::renewed;
+pub(crate) use renewal::Renewal;
 pub(crate) use standing::Standing;
 pub(crate) use view::View;
 

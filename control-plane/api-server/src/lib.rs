@@ -22,6 +22,7 @@ mod conditions;
 mod config;
 mod conversion;
 mod core;
+mod deadline;
 mod decoding;
 mod definitions;
 mod encryption;

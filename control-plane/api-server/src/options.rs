@@ -3,6 +3,8 @@
 //! Unknown parameters are ignored, as in Kubernetes. Knows no kind.
 
 use api_machinery::{FieldError, FieldPath, Status};
+use http::HeaderMap;
+use http::header::USER_AGENT;
 use serde_json::Value;
 
 use crate::request::query_pairs;
@@ -37,7 +39,10 @@ pub(crate) struct Query {
     pub resource_version: String,
     pub resource_version_match: String,
     pub include_object: String,
+    /// From [`is_pretty`].
     pub pretty: bool,
+    /// A duration as Go writes it, not yet checked.
+    pub timeout: String,
     pub dry_run: Vec<String>,
     pub field_manager: String,
     pub field_validation: String,
@@ -50,6 +55,19 @@ pub(crate) struct Query {
 // The conversion of upstream's query decoder: anything but these two means yes.
 fn truth(text: &str) -> bool {
     !matches!(text.to_ascii_lowercase().as_str(), "false" | "0")
+}
+
+/// Whether JSON is indented: as `pretty` says, and otherwise for programs that show it to people.
+pub(crate) fn is_pretty(raw: &str, headers: &HeaderMap) -> bool {
+    const AGENTS: [&[u8]; 3] = [b"curl", b"Wget", b"Mozilla/5.0"];
+    if raw.contains("pretty")
+        && let Some((_, value)) = query_pairs(raw).find(|(key, _)| key == "pretty")
+        && !value.is_empty()
+    {
+        return matches!(&*value, "1" | "t" | "T" | "true" | "True" | "TRUE");
+    }
+    let agent = headers.get(USER_AGENT).map(|agent| agent.as_bytes());
+    agent.is_some_and(|agent| AGENTS.iter().any(|start| agent.starts_with(start)))
 }
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<Option<T>, Status> {
@@ -96,7 +114,7 @@ impl Query {
                 "resourceVersion" => query.resource_version = value.into_owned(),
                 "resourceVersionMatch" => query.resource_version_match = value.into_owned(),
                 "includeObject" => query.include_object = value.into_owned(),
-                "pretty" => query.pretty = truth(text),
+                "timeout" => query.timeout = value.into_owned(),
                 "dryRun" => query.dry_run.push(value.into_owned()),
                 "fieldManager" => query.field_manager = value.into_owned(),
                 "fieldValidation" => query.field_validation = value.into_owned(),

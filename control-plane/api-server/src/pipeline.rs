@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use api_machinery::{DeniedRequest, Status};
 use futures::StreamExt;
@@ -29,14 +29,12 @@ use crate::listener::Lasting;
 use crate::metrics::RequestLabels;
 use crate::negotiate::{Accepted, BodyFormat, body_format};
 use crate::notes::Notes;
-use crate::options::Query;
+use crate::options::{Query, is_pretty};
 use crate::request::RequestInfo;
-use crate::{heavy, nonresource, protobuf, verbs};
+use crate::{deadline, heavy, nonresource, protobuf, verbs};
 
 pub(crate) use crate::warnings::add_warnings;
 
-/// How long a request that is no stream may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Subresources that are streams.
 const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
 /// They never queue behind requests that wait for the store, as with upstream's FlowSchema `probes`.
@@ -47,10 +45,11 @@ impl Core {
     /// Answers a request; failures are `Status` answers too.
     pub async fn answer(self: &Arc<Self>, request: Request) -> Answer {
         let format = Accepted::of_refusals(&request.headers);
+        let is_pretty = is_pretty(&request.query, &request.headers);
         let notes = Arc::default();
         let (outcome, audit_id) = self.process(request, &notes).await;
         let mut answer = outcome.unwrap_or_else(|status| {
-            let mut refusal = Answer::of_status(&status, format);
+            let mut refusal = Answer::of_status(&status, format, is_pretty);
             add_warnings(&mut refusal, &notes.warnings());
             refusal
         });
@@ -158,8 +157,10 @@ impl Core {
             record.follow(notes.clone());
         }
         require(&decision, &user, &info)?;
-        let query = Query::parse(&request.query)?;
+        let mut query = Query::parse(&request.query)?;
+        query.pretty = is_pretty(&request.query, &request.headers);
         let is_stream = is_stream(&info);
+        let deadline = (!is_stream).then(|| deadline::of(&query.timeout));
         let cx = Context {
             info,
             method: request.method,
@@ -170,25 +171,16 @@ impl Core {
             headers: request.headers,
             fence: request.fence,
             upgrade: Mutex::new(request.upgrade),
-            deadline: (!is_stream).then(|| Instant::now() + REQUEST_TIMEOUT),
+            deadline: deadline.transpose()?,
             notes: notes.clone(),
-        };
-        let is_read = cx.info.is_read_only();
-        let is_probe = is_read && PROBES.contains(&cx.info.path.as_str());
-        let turn = match is_stream || cx.user.is_in_group(MASTERS) || is_probe {
-            true => FlowControl::exempt(),
-            false => self.flow.enter(is_read).await?,
         };
         let mut answer = if is_stream {
             Box::pin(self.stream(cx, request.body, request.connection)).await?
         } else {
-            let body = self.recorded_body(&cx, request.body, record).await?;
-            let work = pin!(self.work(cx, body));
-            match is_read {
-                true => work.await?,
-                // Webhooks are asked about writes alone.
-                false => Held::default().with(turn, work).await?,
-            }
+            // Other paths, such as that of a snapshot, may take long unless the client says otherwise.
+            let has_deadline = cx.info.is_resource || !cx.query.timeout.is_empty();
+            let deadline = cx.deadline.filter(|_| has_deadline);
+            deadline::within(deadline, pin!(self.in_turn(cx, request.body, record))).await?
         };
         answer
             .headers
@@ -197,24 +189,38 @@ impl Core {
         Ok(answer)
     }
 
+    /// Runs a request that ends, once flow control lets it.
+    async fn in_turn(
+        self: &Arc<Self>,
+        cx: Context,
+        body: RequestBody,
+        record: &mut Option<Box<Record>>,
+    ) -> Result<Answer, Status> {
+        let is_read = cx.info.is_read_only();
+        let is_probe = is_read && PROBES.contains(&cx.info.path.as_str());
+        let turn = match cx.user.is_in_group(MASTERS) || is_probe {
+            true => FlowControl::exempt(),
+            false => self.flow.enter(is_read).await?,
+        };
+        let body = self.recorded_body(&cx, body, record).await?;
+        let work = pin!(self.work(cx, body));
+        match is_read {
+            true => work.await,
+            // Webhooks are asked about writes alone.
+            false => Held::default().with(turn, work).await,
+        }
+    }
+
     /// Runs a request that ends: where everybody is served, or with the heavy work.
     async fn work(self: &Arc<Self>, cx: Context, body: RequestBody) -> Result<Answer, Status> {
         let (body, body_bytes) = body.sized().await?;
-        let is_resource = cx.info.is_resource;
-        let work = async {
-            if heavy::is_heavy(self, &cx, body_bytes) {
-                return self.heavy.run(self.clone().owned(cx, body)).await;
-            }
-            match is_resource {
-                true => verbs::run(self, cx, body).await,
-                false => Box::pin(nonresource::run(self, cx, body)).await,
-            }
-        };
-        if !is_resource {
-            return work.await;
+        if heavy::is_heavy(self, &cx, body_bytes) {
+            return self.heavy.run(self.clone().owned(cx, body)).await;
         }
-        let outcome = tokio::time::timeout(REQUEST_TIMEOUT, work).await;
-        outcome.map_err(|_| timed_out())?
+        match cx.info.is_resource {
+            true => verbs::run(self, cx, body).await,
+            false => Box::pin(nonresource::run(self, cx, body)).await,
+        }
     }
 
     /// A request's work with all that it needs, for other threads.
@@ -385,8 +391,4 @@ fn panicked(request: &RequestLabels, panic: &(dyn Any + Send)) -> Status {
         "a request ended in a panic"
     );
     Status::internal_error("This request caused apiserver to panic. Look in the logs for details.")
-}
-
-fn timed_out() -> Status {
-    Status::timeout("request did not complete within the allotted timeout", 0)
 }

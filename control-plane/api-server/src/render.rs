@@ -64,7 +64,7 @@ pub(crate) fn object(
     stored: Bytes,
 ) -> Result<Answer, Status> {
     if cx.accepted.is_plain() && resource.conversion.is_none() && !cx.query.pretty {
-        return Ok(Answer::json(status, stored));
+        return Ok(Answer::json(status, [&stored[..], b"\n"].concat()));
     }
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
         let encoded = ProtobufObject::encode(&stored).map_err(Status::internal_error)?;
@@ -99,14 +99,28 @@ fn written(
 }
 
 /// A `Status`, given as JSON, as an answer in a format.
-pub(crate) fn refusal(status: StatusCode, format: Format, json: Vec<u8>) -> Answer {
-    if format != Format::Json
+pub(crate) fn refusal(
+    status: StatusCode,
+    format: Format,
+    is_pretty: bool,
+    mut json: Vec<u8>,
+) -> Answer {
+    if (format != Format::Json || is_pretty)
         && let Ok(value) = crate::write::decode(&json)
-        && let Ok(answer) = written(status, format, false, &value)
+        && let Ok(answer) = written(status, format, is_pretty, &value)
     {
         return answer;
     }
+    json.push(b'\n');
     Answer::json(status, json)
+}
+
+/// An object as an item of a list of a built-in kind, which states the type for all.
+pub(crate) fn untyped(mut object: Value) -> Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|name, _| name != "kind" && name != "apiVersion");
+    }
+    object
 }
 
 /// A value that a watch tells, in protobuf form.
@@ -129,7 +143,11 @@ pub(crate) async fn list(
             resource.api_version,
             serde_json::to_string(meta).map_err(Status::internal_error)?
         );
-        let body = ListBody::new(head.into(), objects, b"]}\n", Items::Json);
+        let items = match resource.kind.is_custom() {
+            true => Items::Json,
+            false => Items::UntypedJson,
+        };
+        let body = ListBody::new(head.into(), objects, b"]}\n", items);
         return Ok(Answer::new(
             StatusCode::OK,
             JSON,

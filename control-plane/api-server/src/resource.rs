@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cache::{CachedObject, Caches, KindCache};
 use crate::conversion::{Conversion, CustomVersions, conversion_for};
 use crate::core::Core;
-use crate::definitions::{Standing, View, renewed};
+use crate::definitions::{Renewal, Standing, View};
 use crate::errors::from_feed;
 use crate::rules::{Rules, rules_for};
 use crate::scope::Moment;
@@ -146,9 +146,8 @@ impl Resource {
             Some(Conversion::Custom { stored, .. }) => stored,
             _ => version,
         };
-        let present = objects
-            .into_iter()
-            .map(|o| renewed(stored, &o).unwrap_or(o));
+        let renewal = Renewal::new(stored);
+        let present = objects.into_iter().map(|o| renewal.of(&o).unwrap_or(o));
         Ok(present.collect())
     }
 

@@ -92,6 +92,14 @@ impl Scope {
         })
     }
 
+    /// Every object among the same keys.
+    pub fn unfiltered(&self) -> Self {
+        Self {
+            selection: Selection::everything(),
+            ..self.clone()
+        }
+    }
+
     /// The scope's keys.
     pub fn keys(&self) -> &Keys {
         &self.keys

@@ -126,6 +126,7 @@ fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<
         if let Some(table) = table::of_unstored(cx, columns, &items)? {
             return render::value(cx, StatusCode::OK, &table);
         }
+        let items: Vec<Value> = items.into_iter().map(render::untyped).collect();
         let list = json!({"kind": "ComponentStatusList", "apiVersion": "v1", "metadata": {}, "items": items});
         return render::value(cx, StatusCode::OK, &list);
     }

@@ -155,6 +155,8 @@ async fn commit(
     op: Op,
     companions: Companions,
 ) -> Result<crate::store::TxnResult, Status> {
+    // A webhook with `failurePolicy: Ignore` that the deadline cut off has not allowed the write.
+    cx.deadline.map(crate::deadline::left).transpose()?;
     let mut compares = vec![Compare::ModRevision {
         key: key.clone(),
         revision: expected,

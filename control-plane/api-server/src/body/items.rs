@@ -12,6 +12,8 @@ use crate::cache::CachedObject;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Items {
     Json,
+    /// Without `kind` and `apiVersion`, as lists of built-in kinds have them.
+    UntypedJson,
     Protobuf,
     /// Nothing but the metadata, as protobuf.
     ProtobufMetadata,
@@ -54,6 +56,7 @@ impl Items {
     pub(super) fn of(self, object: &CachedObject) -> Item<'_> {
         match self {
             Self::Json => Item::Kept(&object.json, &object.json),
+            Self::UntypedJson => Item::Kept(object.untyped(), &object.json),
             Self::Protobuf => Item::of(object.protobuf(), ProtobufObject::message),
             Self::ProtobufMetadata => Item::of(object.protobuf(), ProtobufObject::metadata),
         }
@@ -62,6 +65,7 @@ impl Items {
     fn length_of(self, object: &CachedObject) -> usize {
         match self {
             Self::Json => object.json.len(),
+            Self::UntypedJson => 1 + object.untyped().len(),
             Self::Protobuf => object.protobuf_lengths().whole,
             Self::ProtobufMetadata => object.protobuf_lengths().metadata,
         }
@@ -72,6 +76,8 @@ impl Items {
         match self {
             Self::Json if is_first => {}
             Self::Json => out.put_u8(b','),
+            Self::UntypedJson if is_first => out.put_u8(b'{'),
+            Self::UntypedJson => out.put_slice(b",{"),
             _ if length == 0 => {}
             _ => put_protobuf_item_head(length, out),
         }
@@ -81,7 +87,9 @@ impl Items {
     pub(crate) fn length(self, objects: &[Arc<CachedObject>]) -> usize {
         let lengths = objects.iter().map(|object| self.length_of(object));
         match self {
-            Self::Json => lengths.sum::<usize>() + objects.len().saturating_sub(1),
+            Self::Json | Self::UntypedJson => {
+                lengths.sum::<usize>() + objects.len().saturating_sub(1)
+            }
             _ => lengths
                 .filter(|length| *length > 0)
                 .map(|length| protobuf_item_head_length(length) + length)

@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::Value;
 
 use super::encoded::{Encoded, Lengths};
+use super::type_meta;
 use crate::store::{Entry, Revision};
 
 /// What the resourceVersion is written as.
@@ -25,6 +26,8 @@ pub(crate) struct CachedObject {
     pub json: Bytes,
     /// Where the digits of the resourceVersion lie in `json`.
     version_at: (u32, u8),
+    /// Where the members behind `kind` and `apiVersion` begin in `json`.
+    untyped_at: u32,
     pub revision: Revision,
     labels: OnceLock<Box<[Label]>>,
     value: OnceLock<Arc<Value>>,
@@ -37,6 +40,7 @@ impl CachedObject {
         let (json, version_at) = splice(&entry.value, entry.mod_revision)?;
         Some(Self {
             key,
+            untyped_at: u32::try_from(type_meta::end(&json)?).ok()?,
             json,
             version_at,
             revision: entry.mod_revision,
@@ -55,6 +59,11 @@ impl CachedObject {
 
     pub fn name(&self) -> &str {
         self.key.split_once('/').map_or(&self.key, |(_, name)| name)
+    }
+
+    /// The object's bytes without the opening brace, `kind` and `apiVersion`.
+    pub fn untyped(&self) -> &[u8] {
+        &self.json[self.untyped_at as usize..]
     }
 
     /// The object's bytes with another resourceVersion: its last state as a delete event shows it.
@@ -165,9 +174,16 @@ pub(crate) fn with_resource_version(stored: &[u8], revision: Revision) -> Option
 }
 
 fn splice(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))> {
+    match type_meta::end(stored) {
+        Some(_) => with_version(stored, revision),
+        None => with_version(&type_meta::moved_to_front(stored), revision),
+    }
+}
+
+fn with_version(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))> {
     let (at, has_version) = scan::metadata_start(stored)?;
     if has_version {
-        return splice(&without_version(stored)?, revision);
+        return with_version(&without_version(stored)?, revision);
     }
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(revision).as_bytes();
@@ -225,6 +241,21 @@ mod tests {
         );
         assert_eq!((pod.label("x"), pod.label("y")), (Some("1"), None));
         assert_eq!(pod.field("spec.n").as_deref(), Some("2"));
+    }
+
+    #[test]
+    fn the_type_is_left_out_wherever_it_was_stored() {
+        for stored in [
+            r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{}}"#,
+            r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{}}"#,
+            r#"{ "data":{"kind":"x"}, "metadata":{}, "apiVersion": "v1", "kind": "A" }"#,
+        ] {
+            let object = object(stored, 7);
+            let untyped = r#""data":{"kind":"x"},"metadata":{"resourceVersion":"7"}}"#;
+            assert_eq!(object.untyped(), untyped.as_bytes(), "{stored}");
+            assert_eq!(object.parse()["kind"], "A");
+            assert_eq!(object.parse()["apiVersion"], "v1");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_machinery::{ObjectExt, Reason, Status};
+use api_machinery::{ObjectExt, Reason, Status, parse_json};
 use serde_json::Value;
 use structural::{ConversionReview, Version};
 
@@ -58,8 +58,8 @@ impl Converter {
         let lost = |why: String| format!("{} failed: {why}", review.name());
         let reply = self.server.post(body, CALL_LIMIT).await;
         let reply = reply.map_err(|error| lost(error.to_string()))?;
-        let answer =
-            serde_json::from_slice(&reply.body).map_err(|error| lost(error.to_string()))?;
-        review.read(answer)
+        // It may hold as many values as a request.
+        let answer = parse_json(&reply.body).map_err(|error| lost(error.to_string()))?;
+        review.read(answer.value)
     }
 }

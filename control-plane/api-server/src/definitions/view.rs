@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api_machinery::Status;
+use api_machinery::{Reason, Status};
 use bytes::Bytes;
 use serde_json::Value;
 use structural::Version;
@@ -24,8 +24,8 @@ use crate::store::{Entry, Revision, StoreEvent};
 
 /// Objects that one call converts.
 const BATCH: usize = 500;
-/// Bytes of them, so that the answer has its place: a single object may have more.
-const BATCH_BYTES: usize = 1 << 20;
+/// Bytes of them, so that the answer stays within its limits of bytes and values: a single object may have more.
+const BATCH_BYTES: usize = 512 << 10;
 /// How long to wait before a webhook is asked again that failed, unless somebody waits for it.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -53,7 +53,6 @@ struct Progress {
     /// The newest change of a stored object that is in it; none before it is filled.
     changed: Option<Revision>,
     failures: u64,
-    last: Option<Status>,
 }
 
 impl View {
@@ -88,7 +87,8 @@ impl View {
     /// Waits until the cache has what the caches of stored objects have.
     ///
     /// # Errors
-    /// Why the webhook did not convert what is missing.
+    /// 500 where the webhook did not convert what is missing. Its message is not passed on: it may be about an object that the
+    /// caller may not read.
     pub async fn reach(self: &Arc<Self>, caches: &Caches) -> Result<(), Status> {
         if !self.is_started.swap(true, Ordering::AcqRel) {
             tokio::spawn(self.clone().follow());
@@ -106,11 +106,19 @@ impl View {
         };
         match outcome {
             Some(progress) if progress.changed >= Some(wanted) => {}
-            Some(progress) => return Err(progress.last.clone().unwrap_or_else(outdated)),
+            Some(_) => return Err(self.failed()),
             None => return Err(outdated()),
         }
         self.revision.fetch_max(revision, Ordering::AcqRel);
         Ok(())
+    }
+
+    fn failed(&self) -> Status {
+        let (version, kind) = (&self.version.api_version, &self.version.kind);
+        let message = format!(
+            "conversion webhook for {version}, Kind={kind} failed for at least one object; a list in all namespaces shows the cause"
+        );
+        Status::new(500, Reason::Unknown, message)
     }
 
     /// The revision that the cache is exact at.
@@ -246,7 +254,7 @@ impl View {
             .send_modify(|progress| progress.changed = Some(revision));
     }
 
-    /// Converts objects, however long the webhook fails: those who wait are told why. None if one of them was changed
+    /// Converts objects, however long the webhook fails: those who wait are told of each failure. None if one of them was changed
     /// meanwhile, perhaps because it could not be converted.
     async fn patiently(&self, objects: &[Arc<CachedObject>]) -> Option<Vec<Entry>> {
         let is_newest = |object: &Arc<CachedObject>| {
@@ -254,14 +262,10 @@ impl View {
             newest.is_some_and(|newest| newest.revision == object.revision)
         };
         loop {
-            let status = match self.entries(objects).await {
-                Ok(entries) => return Some(entries),
-                Err(status) => status,
-            };
-            self.progress.send_modify(|progress| {
-                progress.failures += 1;
-                progress.last = Some(status);
-            });
+            if let Ok(entries) = self.entries(objects).await {
+                return Some(entries);
+            }
+            self.progress.send_modify(|progress| progress.failures += 1);
             let _ = tokio::time::timeout(RETRY_AFTER, self.asked.notified()).await;
             if !objects.iter().all(is_newest) {
                 return None;

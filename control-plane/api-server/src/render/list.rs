@@ -7,7 +7,7 @@ use api_machinery::{IncludeObject, ListMeta, Status, Timestamp};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::{metadata_only, writing::Writing};
+use super::{metadata_only, untyped, writing::Writing};
 use crate::answer::Context;
 use crate::cache::CachedObject;
 use crate::conversion::Conversion;
@@ -23,6 +23,7 @@ const READ_BYTES: usize = 128 << 10;
 /// What becomes of each object.
 struct Form {
     shape: Shape,
+    is_custom: bool,
     conversion: Option<Conversion>,
     columns: Columns,
     include: IncludeObject,
@@ -36,7 +37,8 @@ impl Form {
             let served = self.served(stored);
             return Ok(match self.shape {
                 Shape::Metadata(version) => metadata_only(served, version),
-                _ => served,
+                _ if self.is_custom => served,
+                _ => untyped(served),
             });
         };
         let served = self
@@ -78,6 +80,7 @@ impl ListPieces {
     ) -> Result<Self, Status> {
         let form = Form {
             shape: cx.accepted.shape,
+            is_custom: resource.kind.is_custom(),
             conversion: resource.conversion.clone(),
             columns: Columns::of(resource),
             include: match cx.accepted.shape {

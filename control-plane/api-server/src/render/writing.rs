@@ -48,7 +48,12 @@ impl Writing {
     /// A whole document.
     pub fn document(self, value: &Value) -> Result<Vec<u8>, Status> {
         match self {
-            Self::Compact => serde_json::to_vec(value).map_err(Status::internal_error),
+            // Upstream ends this form with a newline, and not the indented one.
+            Self::Compact => {
+                let mut json = serde_json::to_vec(value).map_err(Status::internal_error)?;
+                json.push(b'\n');
+                Ok(json)
+            }
             Self::Pretty => serde_json::to_vec_pretty(value).map_err(Status::internal_error),
             Self::Yaml => crate::yaml::write(value)
                 .map(String::into_bytes)
@@ -58,7 +63,7 @@ impl Writing {
 
     fn frame(self) -> Frame {
         let (empty, open, between, close) = match self {
-            Self::Compact => ("[]}", "[", ",", "]}"),
+            Self::Compact => ("[]}\n", "[", ",", "]}\n"),
             Self::Pretty => ("[]\n}", "[\n", ",\n", "\n  ]\n}"),
             Self::Yaml => (" []\n", "\n", "", ""),
         };

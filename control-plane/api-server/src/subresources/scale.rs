@@ -13,6 +13,7 @@ use crate::core::Core;
 use crate::decoding::Expected;
 use crate::negotiate::media_type;
 use crate::ownership::{self, Conversions};
+use crate::prepare;
 use crate::render;
 use crate::resource::Resource;
 use crate::table;
@@ -56,6 +57,7 @@ pub(super) async fn run(
         };
         // A patch may have put anything anywhere: a text must not count as no replicas.
         virtuals::typed(&EXPECTED, &mut scale)?;
+        prepare::ensure_namespace(resource, current.namespace(), &mut scale)?;
         let object = changed(resource, current, &scale)?;
         Ok(ownership::track(cx, resource, conversions, current, object))
     };

@@ -34,7 +34,7 @@ impl<'s> ObjectType for CustomType<'s> {
     }
 
     fn complete(self, object: &mut Value) -> bool {
-        self.0.complete(object).is_ok()
+        self.0.complete_applied(object).is_ok()
     }
 
     fn empty(self) -> Value {

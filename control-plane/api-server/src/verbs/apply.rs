@@ -46,7 +46,7 @@ pub(super) async fn apply_object(
             let why = format!("error strict decoding YAML: {error}");
             return Err(Status::bad_request(why));
         }
-        let unknown = decoding::complete(resource, &mut object)?;
+        let unknown = decoding::complete_applied(resource, &mut object)?;
         let strict: Vec<StrictError> = repeated.iter().cloned().chain(unknown).collect();
         if validation == FieldValidation::Strict {
             decoding::report(cx, validation, &strict, &expected)?;

@@ -6,7 +6,7 @@ use api_machinery::{ListMeta, Status};
 
 use super::list_token::ContinueToken;
 use crate::answer::{Answer, Context};
-use crate::cache::{CachedObject, Page, Selected};
+use crate::cache::{CachedObject, KindCache, Page, Selected};
 use crate::core::Core;
 use crate::errors::from_store;
 use crate::negotiate::Shape;
@@ -76,11 +76,28 @@ async fn at(
     scope: &Scope,
     page: &Page,
 ) -> Result<Selected, Status> {
-    // A filter looks into objects of this version, so that it needs all of them.
-    let source = match scope.is_unfiltered() {
-        true => resource.reach_some(core, scope.moment).await?,
-        false => resource.reach(core, scope.moment).await.map(|()| None)?,
+    let source = resource.reach_some(core, scope.moment).await?;
+    // A filter looks into objects of this version: those among the keys are converted first.
+    let is_past = matches!(scope.moment, Moment::At(_));
+    if scope.is_unfiltered() || source.is_none() && !(is_past && resource.view.is_some()) {
+        return select(core, resource, source, scope, page).await;
+    }
+    let rest = Page {
+        from: page.from.clone(),
+        limit: 0,
     };
+    let all = select(core, resource, source, &scope.unfiltered(), &rest).await?;
+    Ok(page.filter(all.objects, scope, all.revision))
+}
+
+/// From the cache of this version, or else from `source`, that of the stored objects.
+async fn select(
+    core: &Core,
+    resource: &Resource,
+    source: Option<&Arc<KindCache>>,
+    scope: &Scope,
+    page: &Page,
+) -> Result<Selected, Status> {
     let cache = match source {
         Some(source) => source,
         None => resource.stored("list")?,

@@ -132,3 +132,67 @@ async fn what_can_only_be_created_has_no_table() {
     let (head, _) = server.http(&request).await;
     assert!(head.starts_with("HTTP/1.1 406 "), "{head}");
 }
+
+#[tokio::test]
+async fn only_items_of_custom_resources_state_their_type() {
+    use super::custom::{GADGETS, define, gadget, gadgets};
+
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    let created = server
+        .post(GADGETS, &gadget("a", serde_json::json!({})))
+        .await;
+    created.expect("created");
+    // The second is sent without a copy.
+    for (name, bytes) in [("a", 1), ("b", 100_000), ("c", 1)] {
+        let created = server.post(MAPS, &map(name, &"x".repeat(bytes))).await;
+        created.expect("created");
+    }
+    for headers in ["", "accept: application/yaml\r\n", "user-agent: curl/8\r\n"] {
+        for (path, name) in [(MAPS, "a"), (MAPS, "b"), (MAPS, "c"), (GADGETS, "a")] {
+            let mut expected = server.get(&format!("{path}/{name}")).await.expect("read");
+            let members = expected.as_object_mut().expect("an object");
+            members.retain(|name, _| path == GADGETS || name != "kind" && name != "apiVersion");
+            let (head, list) = content(&server, path, headers).await;
+            assert!(
+                items(&head, &list).1.contains(&expected),
+                "{path} {headers}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn json_is_indented_for_people_and_one_line_for_programs() {
+    let server = start().await;
+    for path in [
+        "/api/v1/namespaces/default",
+        "/api/v1/namespaces",
+        "/api/v1/namespaces/none",
+        "/apis",
+    ] {
+        for (agent, query, is_indented) in [
+            ("kubectl/v1.36", "", false),
+            ("kubectl/v1.36", "pretty=true", true),
+            ("curl/8.5.0", "", true),
+            ("curl/8.5.0", "pretty=false", false),
+            ("Wget/1.21", "pretty=", true),
+            ("Mozilla/5.0 (X11)", "", true),
+        ] {
+            let request = format!("GET {path}?{query} HTTP/1.0\r\nuser-agent: {agent}\r\n\r\n");
+            let mut text = String::new();
+            let read = server
+                .http(&request)
+                .await
+                .1
+                .read_to_string(&mut text)
+                .await;
+            read.expect("a body");
+            let form = (
+                text.starts_with("{\n  \""),
+                text.find('\n') == Some(text.len() - 1),
+            );
+            assert_eq!(form, (is_indented, !is_indented), "{path}?{query} {agent}");
+        }
+    }
+}

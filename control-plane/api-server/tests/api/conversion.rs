@@ -169,6 +169,18 @@ async fn an_object_that_cannot_be_converted_hides_no_other() {
     create(&server, &elsewhere(NEW), "unlucky", UNLUCKY).await;
     let list = server.get(OLD).await.expect("a list without it");
     assert_eq!(list["items"][0]["spec"], json!({"size": 1}));
+    for (selector, count) in [("labelSelector=!a", 1), ("labelSelector=a", 0)] {
+        let list = server.get(&format!("{OLD}?{selector}")).await;
+        assert_eq!(
+            list.expect("a list")["items"].as_array().map(Vec::len),
+            Some(count)
+        );
+    }
+    let (code, message) = refused(server.get(&format!("{OLD}?watch=1")).await);
+    assert!(
+        code == 500 && !message.contains("no such size"),
+        "{message}"
+    );
     let path = format!("{OLD}/a");
     let found = server.get(&path).await.expect("another object");
     assert_eq!(found["spec"], json!({"size": 1}));
@@ -210,4 +222,41 @@ async fn large_objects_are_converted_by_several_calls() {
     let list = server.get(OLD).await.expect("a list");
     assert_eq!(list["items"].as_array().map(Vec::len), Some(40));
     assert!(webhook.take().len() > 1);
+}
+
+#[tokio::test]
+async fn an_answer_holds_no_more_values_than_a_request() {
+    let zeros = || json!({"result": {"status": "Success"}, "more": vec![0; 500_000]});
+    let (server, webhook) = (start().await, HookServer::start(move |_| zeros()).await);
+    define(&server, &crates(&webhook)).await;
+    let object =
+        json!({"apiVersion": "example.com/v1", "kind": "Crate", "metadata": {"name": "a"}});
+    let (code, message) = refused(server.post(OLD, &object).await);
+    assert!(
+        code == 500 && message.contains("max number of values"),
+        "{message}"
+    );
+}
+
+#[tokio::test]
+async fn a_request_ends_at_its_timeout() {
+    let (server, silent) = (start().await, HookServer::start(|_| Value::Null).await);
+    define(&server, &crates(&silent)).await;
+    let object =
+        json!({"apiVersion": "example.com/v1", "kind": "Crate", "metadata": {"name": "a"}});
+    for (path, timeout, expected) in [
+        (OLD, "0.2s", 504),
+        (NEW, "1ns", 504),
+        (NEW, "soon", 400),
+        (NEW, "5", 400),
+    ] {
+        let outcome = server
+            .post(&format!("{path}?timeout={timeout}"), &object)
+            .await;
+        assert_eq!(refused(outcome).0, expected, "{timeout}");
+    }
+    for timeout in ["", "0", "-1s", "2h"] {
+        let list = server.get(&format!("{NEW}?timeout={timeout}")).await;
+        assert_eq!(list.expect("a list")["items"], json!([]));
+    }
 }

@@ -427,3 +427,35 @@ async fn a_changed_crd_holds_at_once_on_another_server_for_every_kind_of_request
         assert_eq!(answer.expect("taken")["spec"][&field], expected, "{round}");
     }
 }
+
+#[tokio::test]
+async fn an_applied_null_is_refused_unless_it_stands_for_a_default() {
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    let path = format!("{GADGETS}/a?fieldManager=git");
+    let apply = |spec: Value| {
+        let config = gadget("a", spec).to_string();
+        server.raw(Verb::Patch, &path, "application/apply-patch+yaml", config)
+    };
+    let (code, message) = refused(apply(json!({"color": null})).await);
+    assert!(
+        code == 422 && message.contains("spec.color in body must be of type string"),
+        "{message}"
+    );
+    let applied = apply(json!({"size": null})).await.expect("applied");
+    assert_eq!(applied["spec"], json!({"size": 3}));
+}
+
+#[tokio::test]
+async fn a_scale_of_another_namespace_is_refused() {
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    let created = server
+        .post(GADGETS, &gadget("a", json!({"replicas": 1})))
+        .await;
+    created.expect("created");
+    let path = format!("{GADGETS}/a/scale");
+    let mut scale = server.get(&path).await.expect("a scale");
+    scale["metadata"]["namespace"] = "kube-system".into();
+    assert_eq!(refused(server.put(&path, &scale).await).0, 400);
+}

@@ -71,16 +71,6 @@ async fn get(server: &Server, path: &str, accept: &str) -> Answer {
     ask(server, Method::GET, path, accept, &Value::Null).await
 }
 
-/// JSON without what protobuf does not carry: the types of a list's items.
-fn without_types(mut list: Value) -> Value {
-    for item in list["items"].as_array_mut().into_iter().flatten() {
-        let item = item.as_object_mut().expect("an object");
-        item.shift_remove("kind");
-        item.shift_remove("apiVersion");
-    }
-    list
-}
-
 #[tokio::test]
 async fn objects_lists_and_refusals_say_what_json_says() {
     let server = start().await;
@@ -97,7 +87,7 @@ async fn objects_lists_and_refusals_say_what_json_says() {
         let path = format!("{PODS}{query}");
         let list = get(&server, &path, ALONE).await.object();
         let expected = server.get(&path).await.expect("list");
-        assert_eq!(without_types(list), without_types(expected), "{query}");
+        assert_eq!(list, expected, "{query}");
     }
     let missing = format!("{PODS}/c");
     let refusal = get(&server, &missing, ALONE).await;
@@ -218,7 +208,7 @@ async fn large_lists_are_whole_and_compressed_for_who_asks() {
         let map = map(&format!("m{n:02}"), &format!("{n}: \"x\"\n").repeat(9000));
         server.post(MAPS, &map).await.expect("create");
     }
-    let expected = without_types(server.get(MAPS).await.expect("list"));
+    let expected = server.get(MAPS).await.expect("list");
     let whole = get(&server, MAPS, ALONE).await;
     assert_eq!(whole.object(), expected);
     let packed = get(&server, MAPS, &format!("{ALONE}\r\naccept-encoding: gzip")).await;

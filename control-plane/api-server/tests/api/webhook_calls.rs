@@ -288,3 +288,17 @@ async fn warnings_reach_the_user_and_annotations_the_audit_log() {
     let noted = log.matches("\"notes.example.com/seen\":\"yes\"").count();
     assert_eq!(noted, 2, "{log}");
 }
+
+#[tokio::test]
+async fn a_short_timeout_does_not_get_past_a_webhook_whose_failures_are_ignored() {
+    let cluster = Cluster::start().await;
+    let silent = HookServer::start(|_| Value::Null).await;
+    let mut webhook = silent.webhook("slow.example.com", &["/pods"]);
+    webhook["failurePolicy"] = "Ignore".into();
+    configure(&cluster, "validating", "c", vec![webhook]).await;
+    let (path, json) = (format!("{PODS}?timeout=200ms"), "application/json");
+    let created = cluster.ask(Verb::Post, &path, json, &pod("p")).await;
+    assert_eq!(created.expect_err("too late").0, 504);
+    let pods = cluster.ask(Verb::Get, PODS, json, &Value::Null).await;
+    assert_eq!(pods.expect("a list")["items"], json!([]));
+}

@@ -1,0 +1,34 @@
+//! `kind` and `apiVersion` are the first members of every cached object, so that a list leaves them out of its items by starting
+//! each a few bytes later.
+
+use api_machinery::scan;
+
+fn is_type_meta(name: &[u8]) -> bool {
+    matches!(name, b"kind" | b"apiVersion")
+}
+
+/// Where the first other member begins; `None` if one of the two stands behind it.
+pub(super) fn end(json: &[u8]) -> Option<usize> {
+    let mut members = scan::members(json).enumerate();
+    let (before, (name, _)) = members.find(|(_, (name, _))| !is_type_meta(name))?;
+    if before < 2 && members.any(|(_, (name, _))| is_type_meta(name)) {
+        return None;
+    }
+    // The name is a part of `json`, behind its quote.
+    Some(name.as_ptr().addr() - json.as_ptr().addr() - 1)
+}
+
+/// The same object with the two in front.
+pub(super) fn moved_to_front(json: &[u8]) -> Vec<u8> {
+    let mut members: Vec<_> = scan::members(json).collect();
+    members.sort_by_key(|(name, _)| !is_type_meta(name));
+    let mut out = Vec::with_capacity(json.len());
+    for (name, value) in members {
+        let start: &[u8] = if out.is_empty() { b"{\"" } else { b",\"" };
+        for part in [start, name, b"\":", value] {
+            out.extend_from_slice(part);
+        }
+    }
+    out.push(b'}');
+    out
+}

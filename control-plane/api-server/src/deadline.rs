@@ -1,0 +1,57 @@
+//! When a request that is no stream ends at the latest: after a minute, or sooner by its `timeout` parameter.
+
+use std::time::{Duration, Instant};
+
+use api_machinery::{Status, go_quote};
+
+/// How long a request for a resource may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The deadline of a request that begins now.
+///
+/// # Errors
+/// 400 where `timeout` is neither empty nor a duration as Go writes it.
+pub(crate) fn of(timeout: &str) -> Result<Instant, Status> {
+    let nanoseconds = match timeout {
+        "" => 0,
+        _ => cel::parse_duration(timeout).ok_or_else(|| {
+            Status::bad_request(format!(
+                "invalid timeout specified in the request URL - time: invalid duration {}",
+                go_quote(timeout)
+            ))
+        })?,
+    };
+    let timeout = match nanoseconds {
+        ..=0 => REQUEST_TIMEOUT,
+        _ => REQUEST_TIMEOUT.min(Duration::from_nanos(nanoseconds.unsigned_abs())),
+    };
+    Ok(Instant::now() + timeout)
+}
+
+/// The time that is left.
+///
+/// # Errors
+/// 504 where there is none.
+pub(crate) fn left(deadline: Instant) -> Result<Duration, Status> {
+    let left = deadline.checked_duration_since(Instant::now());
+    left.filter(|left| !left.is_zero()).ok_or_else(timed_out)
+}
+
+/// Runs `work` until the deadline; not at all if that has passed.
+///
+/// # Errors
+/// 504 at the deadline, and those of `work`.
+pub(crate) async fn within<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let Some(deadline) = deadline else {
+        return work.await;
+    };
+    let outcome = tokio::time::timeout(left(deadline)?, work).await;
+    outcome.map_err(|_| timed_out())?
+}
+
+fn timed_out() -> Status {
+    Status::timeout("request did not complete within the allotted timeout", 0)
+}
