@@ -35,7 +35,7 @@ fn items(head: &str, content: &[u8]) -> (Value, Vec<Value>) {
     let mut items = items.expect("a list");
     for row in &mut items {
         // An object's age goes on between two answers.
-        if let Some(cells) = row["cells"].as_array_mut() {
+        if let Some(cells) = row.get_mut("cells").and_then(Value::as_array_mut) {
             cells.pop();
         }
     }
