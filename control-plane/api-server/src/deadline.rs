@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use api_machinery::{Status, go_quote};
+use api_machinery::{SignedDuration, Status, parse_duration};
 
 /// How long a request for a resource may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -12,18 +12,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// 400 where `timeout` is neither empty nor a duration as Go writes it.
 pub(crate) fn of(timeout: &str) -> Result<Instant, Status> {
-    let nanoseconds = match timeout {
-        "" => 0,
-        _ => cel::parse_duration(timeout).ok_or_else(|| {
+    let timeout = match timeout {
+        "" => SignedDuration::ZERO,
+        _ => parse_duration(timeout).map_err(|error| {
             Status::bad_request(format!(
-                "invalid timeout specified in the request URL - time: invalid duration {}",
-                go_quote(timeout)
+                "invalid timeout specified in the request URL - {error}"
             ))
         })?,
     };
-    let timeout = match nanoseconds {
-        ..=0 => REQUEST_TIMEOUT,
-        _ => REQUEST_TIMEOUT.min(Duration::from_nanos(nanoseconds.unsigned_abs())),
+    let timeout = match timeout.is_positive() {
+        true => REQUEST_TIMEOUT.min(timeout.unsigned_abs()),
+        false => REQUEST_TIMEOUT,
     };
     Ok(Instant::now() + timeout)
 }

@@ -61,4 +61,4 @@ pub use regexp::{Regexp, RegexpError};
 pub use schema::{ListKind, Resource, Schema, Shape, smallest_size};
 pub use source::Issues;
 pub use types::{LibraryType, Object, Type};
-pub use value::{List, Map, Text, Value, parse_duration};
+pub use value::{List, Map, Text, Value};

@@ -29,8 +29,7 @@ pub use map::Map;
 pub(crate) use map::{Key, MadeMap};
 pub(crate) use text::{display, no_such_key};
 pub use time::Timestamp;
-pub use time::parse_duration;
-pub(crate) use time::{duration_text, parse_worded_duration};
+pub(crate) use time::{duration_text, parse_duration, parse_worded_duration};
 
 /// What an expression, or a part of it, evaluates to.
 #[derive(Clone, Debug)]

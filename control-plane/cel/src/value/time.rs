@@ -205,7 +205,7 @@ const UNITS: [(&str, i64); 8] = [
 ];
 
 /// Reads `1h30m`, `-1.5s`, `0`. In nanoseconds.
-pub fn parse_duration(text: &str) -> Option<i64> {
+pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
