@@ -70,6 +70,10 @@ impl LeaseHolder {
                 }
                 Err(error) => {
                     api::report(&self.check, "the node's Lease", &error);
+                    // The connection may be older than the certificate on the disk.
+                    if failing_since.is_none() && api::code(&error) == Some(401) {
+                        self.servers.reconnect();
+                    }
                     if failing_since.get_or_insert(asked).elapsed() >= FAIL_OVER_AFTER {
                         self.servers.fail_over(&error);
                         failing_since = None;
