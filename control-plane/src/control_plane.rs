@@ -96,16 +96,11 @@ async fn maintain(
     backend: Arc<dyn Backend>,
     stop: CancellationToken,
 ) {
-    let Rotation {
-        pki, admin, config, ..
-    } = &rotation;
+    let Rotation { admin, config, .. } = &rotation;
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
         check("ca-rotation").keep_running(stop.clone(), || {
             rotation::follow(&rotation, reloads.clone()).boxed()
-        }),
-        check("certificate-renewal").keep_running(stop.clone(), || {
-            pki.clone().keep_renewed(config.health.clone())
         }),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();

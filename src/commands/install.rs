@@ -47,14 +47,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         0o644,
     )?;
     if let Some(settings) = &args.settings {
-        fs::create_dir_all(CONFIG_DIR)?;
-        if let Ok(previous) = fs::read(service.config_file()) {
-            atomic_file::write_private(&service.previous_config_file(), previous)?;
-        }
-        atomic_file::write_private(
-            &service.config_file(),
-            config_file::render(service.role, settings),
-        )?;
+        place_config(service, &config_file::render(service.role, settings))?;
         changed = true;
     }
     if token.is_some() {
@@ -154,6 +147,15 @@ fn mounts(data_dir: &Path) -> Result<String> {
         text += &format!("RequiresMountsFor=\"{quoted}\"\n");
     }
     Ok(text)
+}
+
+/// Keeps the one before it, to go back to.
+fn place_config(service: Service, text: &str) -> Result<()> {
+    fs::create_dir_all(CONFIG_DIR)?;
+    if let Ok(previous) = fs::read(service.config_file()) {
+        atomic_file::write_private(&service.previous_config_file(), previous)?;
+    }
+    Ok(atomic_file::write_private(&service.config_file(), text)?)
 }
 
 /// The path that the service runs.

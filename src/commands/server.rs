@@ -108,6 +108,7 @@ async fn serve(
     disk.record();
     let store = opened.store.clone();
     let lifetime = Lifetime::default();
+    keep_certificates(opened.pki.clone(), identified.health.clone(), &lifetime);
     let begun = tokio::select! {
         begun = start(args, identified, server, opened, &lifetime) => begun.map_err(Err),
         why = masters::ended(&store, server, &identified.left_out) => Err(Err(why)),
@@ -301,6 +302,15 @@ fn present_reset(
     lifetime
         .tasks
         .spawn(masters::present_reset(store, server, tls, api, check, stop));
+}
+
+/// From before the quorum on: the other members refuse a certificate that a step of the clock has made expire.
+fn keep_certificates(pki: Pki, health: Health, lifetime: &Lifetime) {
+    let check = health.check("certificate-renewal", TASK_FIX);
+    let renew = move || pki.clone().keep_renewed(health.clone());
+    lifetime
+        .tasks
+        .spawn(check.keep_running(lifetime.shutdown.clone(), renew));
 }
 
 /// Shows the wait if it takes longer than an election.

@@ -20,8 +20,8 @@ const RETRY: Duration = Duration::from_millis(200);
 pub fn quorum_check(health: &Health) -> Check {
     health.check(
         ETCD,
-        "start the other masters and check the network to them (`xebec member list`); if most are lost for good, see \
-         \"When the majority is lost\" in ha.md",
+        "start the other masters, or mend the network to them; if most are lost for good or have new addresses, run \
+         `xebec cluster reset` on one",
     )
 }
 

@@ -106,8 +106,13 @@ fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<
     cx.warn("v1 ComponentStatus is deprecated in v1.19+");
     let problems = core.health.problems();
     let item = |name: &str| {
-        let own = if name == "etcd-0" { "disk" } else { name };
-        let problem = problems.iter().find(|p| p.check == ETCD || p.check == own);
+        let own = match name {
+            "etcd-0" => "disk",
+            "controller-manager" => "controllers",
+            name => name,
+        };
+        let counts = |check: &str| check == ETCD || check == name || check == own;
+        let problem = problems.iter().find(|problem| counts(&problem.check));
         let condition = match problem {
             None => json!({"type": "Healthy", "status": "True", "message": "ok"}),
             Some(problem) => {

@@ -1,7 +1,7 @@
 //! Masters whose clocks and addresses change, and what their health says.
 
 use std::os::unix::fs::{FileExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -84,7 +84,25 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
     shows(&first, "systemctl status xebec-server")?;
     first.spawn()?;
     shows(&first, "etcd: no quorum: the API starts when")?;
+
+    // The other returns with its clock years behind, and issues a certificate that is expired for the first.
+    let offset = second.data_dir().join("offset");
+    set_clock(&offset, -800)?;
+    std::fs::remove_file(
+        second
+            .data_dir()
+            .join("server/tls/etcd/peer-server-client.crt"),
+    )?;
+    let wrong_clock = [
+        format!("LD_PRELOAD={}", clock_library()?.display()),
+        format!("CLOCK_OFFSET_FILE={}", offset.display()),
+        binary()?.display().to_string(),
+    ];
+    second.arguments.splice(..0, wrong_clock);
+    second.program = "env".into();
     second.spawn()?;
+    shows(&second, "etcd: no quorum: the API starts when")?;
+    set_clock(&offset, 0)?;
     is_healthy(&first)?;
     contains(&curl(&first.host, "/readyz")?, "ok 200")
 }
@@ -137,6 +155,12 @@ fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Resul
     Ok(())
 }
 
+fn clock_library() -> Result<PathBuf> {
+    let library = binary()?.with_file_name("libclock_offset.so");
+    ensure!(library.is_file(), "cargo build -p clock-offset");
+    Ok(library)
+}
+
 /// Sets the clock of the process that has this file as `CLOCK_OFFSET_FILE`. In place: the file is mapped.
 fn set_clock(file: &Path, days: i64) -> Result<()> {
     let mut options = std::fs::File::options();
@@ -158,14 +182,12 @@ fn certificates_are_valid_after_every_step_of_the_clock() -> Result<()> {
         let (host, data) = (network.host(number)?, directory.path());
         let offset = data.join("offset");
         set_clock(&offset, at_first_start)?;
-        let library = binary()?.with_file_name("libclock_offset.so");
-        ensure!(library.is_file(), "cargo build -p clock-offset");
         let mut command = host.command(binary()?);
         command
             .args(["server", "--disable-agent", "--data-dir"])
             .arg(data);
         command
-            .env("LD_PRELOAD", library)
+            .env("LD_PRELOAD", clock_library()?)
             .env("CLOCK_OFFSET_FILE", &offset);
         let _master = Process::start(&mut command, &data.join("log"))?;
         let kubeconfig = data.join("server/admin.kubeconfig");
