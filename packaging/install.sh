@@ -1,0 +1,49 @@
+#!/bin/sh
+# Downloads a release of Xebec, checks it, and installs it with the machine's package manager. Arguments go to `xebec install`:
+#
+#   curl -fsSL URL/install.sh | sh -s - server
+#   curl -fsSL URL/install.sh | XEBEC_TOKEN=K10… sh -s - agent --server https://MASTER:6443
+#
+# XEBEC_URL names another folder with a release's files, such as a mirror.
+set -eu
+
+fail() { echo "error: $*" >&2; exit 1; }
+download() { curl --fail --silent --show-error --location --retry 3 --output "$1" "$url/$1" || fail "cannot download $url/$1"; }
+
+# A function, so that a download of this file that breaks off runs nothing.
+main() {
+    # The release workflow fills this in.
+    url=${XEBEC_URL:-@RELEASE_URL@}
+    case $url in @*) fail "this copy belongs to no release: set XEBEC_URL to a folder with the files of 'make package'" ;; esac
+    [ "$(id -u)" = 0 ] || fail "installing needs root: pipe into 'sudo sh'"
+    if command -v apt-get >/dev/null; then
+        pattern="xebec_.*_$(dpkg --print-architecture)\.deb"
+    elif command -v dnf >/dev/null; then
+        pattern="xebec-.*\.$(uname -m)\.rpm"
+    else
+        fail "this machine has neither apt-get nor dnf: install the .tar.gz from $url"
+    fi
+
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    chmod 755 "$work"
+    cd "$work"
+    download SHA256SUMS
+    line=$(grep -x "[0-9a-f]*  $pattern" SHA256SUMS) || fail "$url has no package for $(uname -m)"
+    package=${line##* }
+    echo "Downloading $package"
+    download "$package"
+    echo "$line" | sha256sum --check --status || fail "$package does not match its checksum; nothing was installed"
+
+    case $package in
+    *.deb) apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "./$package" ;;
+    *.rpm) dnf install --assumeyes "./$package" ;;
+    esac </dev/null || fail "the package manager could not install $package"
+    if [ $# -gt 0 ]; then
+        xebec install "$@" </dev/null
+    else
+        echo "Done. 'xebec install server' makes this machine the first master."
+    fi
+}
+
+main "$@"
