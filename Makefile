@@ -1,5 +1,13 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build test cargo-install test-cargo-install lint setup images package
+.PHONY: up down ha ha-down clean-data build test test-long test-cargo-install lint setup kubectl images package root
+SHELL = /bin/bash
+
+# sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
+CALLER_HOME := $(if $(SUDO_USER),$(shell getent passwd $(SUDO_USER) | cut -d: -f6))
+ifneq ($(and $(CALLER_HOME),$(wildcard $(CALLER_HOME)/.cargo/bin/cargo)),)
+export PATH := $(CALLER_HOME)/.cargo/bin:$(PATH)
+export RUSTUP_HOME ?= $(CALLER_HOME)/.rustup
+endif
 
 # Where a cluster lives; override with `make up DATA_DIR=…`.
 DATA_DIR ?= /var/lib/xebec
@@ -12,13 +20,18 @@ export DATA_DIR CARGO_TARGET_DIR XEBEC_ROCKSDB_CACHE
 PROFILE = release
 up ha: export PROFILE = quick
 
-up: build images
+root:
+	@[ "$$(id -u)" = 0 ] || { echo "error: this runs containers and needs root. Try: sudo make $(MAKECMDGOALS)" >&2; exit 1; }
+	@echo "==> This installs missing packages, builds in $(HOME)/.cache/xebec, and runs nodes on this machine."
+	@echo "    A node adds a bridge and firewall rules, and sets sysctls until the next reboot: docs/development.md#what-changes-on-the-machine"
+
+up: root build kubectl images
 	@scripts/up.sh
 
 down:
 	@scripts/down.sh
 
-ha: build images
+ha: root build kubectl images
 	@scripts/ha.sh
 
 ha-down:
@@ -30,6 +43,9 @@ clean-data: down
 setup:
 	@scripts/setup.sh
 
+kubectl: setup
+	@scripts/setup-kubectl.sh
+
 build: setup
 	@echo "==> Building xebec, profile $(PROFILE)"
 	@cargo build --profile $(PROFILE) --locked --bin xebec
@@ -40,15 +56,15 @@ package: setup
 images:
 	@scripts/build-example-image.sh "$(CARGO_TARGET_DIR)/xebec-example.tar"
 
-test: setup images
+test: root setup kubectl images
 	@scripts/test.sh
 
-cargo-install: setup
-	@scripts/build-by-cargo-install.sh
+# All parts, or some: `make test-long PARTS="install load"`.
+test-long: root setup kubectl images
+	@scripts/test-long.sh $(PARTS)
 
-test-cargo-install: cargo-install images
-	@cargo build --profile quick --workspace --bin xebec --test install
-	@cargo test --profile quick --workspace --test install -- --ignored
+test-cargo-install: PARTS = cargo-install
+test-cargo-install: test-long
 
 lint: setup
 	@scripts/lint.sh

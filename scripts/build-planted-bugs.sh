@@ -5,6 +5,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 target="${CARGO_TARGET_DIR:-target}"
 echo "==> Building a store with planted bugs"
-# --workspace: with the dependencies of all other builds. Only the two crates that the feature changes are compiled again.
+# --workspace: with the dependencies and features of the tests' build.
 cargo build --profile quick --workspace --example serve --features etcd-api/planted-bugs
 cp "$target/quick/examples/serve" "$target/quick/planted-bugs"

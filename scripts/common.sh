@@ -5,6 +5,9 @@
 PID_FILE="$RUN_DIR/server.pid"
 LOG_FILE="$DATA_DIR/server.log"
 KUBECONFIG_FILE="$DATA_DIR/server/admin.kubeconfig"
+# The user who typed the command, also behind sudo, and where that user's kubectl looks.
+CALLER=${SUDO_USER:-$(id -un)}
+: "${KUBE_DIR:=$(getent passwd "$CALLER" | cut -d: -f6)/.kube}"
 
 require_root() {
     [ "$(id -u)" = 0 ] || { echo "error: this needs root (containers, networks). Try: sudo make ${MAKECMDGOALS:-up}" >&2; exit 1; }

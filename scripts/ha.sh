@@ -6,10 +6,6 @@ set -euo pipefail
 . "$(dirname "$0")/ha-common.sh"
 
 require_root
-if ! command -v kubectl >/dev/null; then
-    echo "error: this needs kubectl, in a version near 1.36: https://kubernetes.io/docs/tasks/tools/" >&2
-    exit 1
-fi
 if [ -e "$HA_DIR/masters" ]; then
     ip link show "$BRIDGE" >/dev/null 2>&1 || { echo "error: the network is gone, the data in $HA_DIR is not; 'make ha-down' removes it" >&2; exit 1; }
     for number in $MASTERS; do

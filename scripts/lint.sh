@@ -2,17 +2,14 @@
 # Formatting, lints and dependency rules; any finding fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. scripts/tools.sh
 
+# A minimal toolchain has neither.
+{ cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
 echo "==> rustfmt"
 cargo fmt --all --check
 echo "==> clippy"
 cargo clippy --profile quick --workspace --all-targets -- -D warnings
 echo "==> cargo deny"
-folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/cargo-deny"
-PATH=$PATH:$folder/bin
-if ! cargo deny --version >/dev/null 2>&1; then
-    # Compiling it takes minutes.
-    micromamba create --yes --quiet --prefix "$folder" --channel conda-forge cargo-deny >/dev/null 2>&1 ||
-        cargo install --locked --quiet cargo-deny --target-dir "${CARGO_TARGET_DIR:-target}/tools"
-fi
+cargo_tool deny
 cargo deny check licenses bans sources

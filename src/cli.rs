@@ -14,6 +14,8 @@ pub mod node_loss;
 mod parse;
 pub mod peers;
 pub mod recovery;
+#[cfg(test)]
+mod reference;
 pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
@@ -52,13 +54,13 @@ pub enum Command {
     Install(install::InstallArgs),
     /// Stop and remove the service, its containers and its network. Data stay unless --purge is given.
     Uninstall(install::UninstallArgs),
-    /// Name what this machine lacks, and the commands that mend it.
+    /// Name what this machine lacks, with a fix for each problem.
     ///
     /// It takes the flags of `xebec install`. Without a role it checks the installed one, or else for a first master.
     Check(install::CheckArgs),
     /// Change the version of the whole cluster, one machine at a time, or go back.
     ///
-    /// It reaches machines over SSH, tries the new version on all of them, and saves a snapshot. It stops at the first doubt;
+    /// It reaches machines over SSH, tries the new version on all of them, and saves a snapshot. It stops when a health check fails;
     /// a machine that does not get healthy goes back to its old version. Containers keep running.
     Upgrade(upgrade::UpgradeArgs),
     /// Run a master: datastore, API server, scheduler and controllers, and a node agent beside them.
@@ -126,60 +128,91 @@ pub struct ServerArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Address that the API listens on.
-    #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
+    #[arg(
+        long,
+        value_name = "IP",
+        default_value = "0.0.0.0",
+        help_heading = "Network"
+    )]
     pub bind_address: IpAddr,
     /// Address that others reach this master at [default: the bind address if it is set, or the address of the default route].
-    #[arg(long, value_name = "IP")]
+    #[arg(long, value_name = "IP", help_heading = "Network")]
     pub advertise_address: Option<IpAddr>,
     /// Name of the Node object [default: the host's name].
-    #[arg(long, value_name = "NAME", value_parser = host_name)]
+    #[arg(long, value_name = "NAME", value_parser = host_name, help_heading = "Node")]
     pub node_name: Option<String>,
     /// Address of the node, its InternalIP [default: the advertise address].
-    #[arg(long, value_name = "IP")]
+    #[arg(long, value_name = "IP", help_heading = "Node")]
     pub node_ip: Option<IpAddr>,
     /// Port of the API.
-    #[arg(long, value_name = "PORT", default_value_t = 6443)]
+    #[arg(
+        long,
+        value_name = "PORT",
+        default_value_t = 6443,
+        help_heading = "Network"
+    )]
     pub https_port: u16,
     /// Port for the store members of other masters; 0 for a master that no other can join.
-    #[arg(long, value_name = "PORT", default_value_t = 2380)]
+    #[arg(
+        long,
+        value_name = "PORT",
+        default_value_t = 2380,
+        help_heading = "Network"
+    )]
     pub store_peer_port: u16,
     /// Port of the store's etcd API, for clients with a certificate of its CA; 0 turns it off.
-    #[arg(long, value_name = "PORT", default_value_t = 2379)]
+    #[arg(
+        long,
+        value_name = "PORT",
+        default_value_t = 2379,
+        help_heading = "Network"
+    )]
     pub store_client_port: u16,
     /// Join the cluster of this master as a further one; needs --token. Ignored once this master has joined.
-    #[arg(long, value_name = "https://HOST:6443")]
+    #[arg(long, value_name = "https://HOST:6443", help_heading = "Cluster")]
     pub join: Option<String>,
     /// Token to join with, from `xebec token create --role server`; or, after `xebec snapshot restore`, the server token
     /// (DATA_DIR/server/token). Better given in the environment than here.
-    #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
+    #[arg(
+        long,
+        env = "XEBEC_TOKEN",
+        hide_env_values = true,
+        help_heading = "Cluster"
+    )]
     pub token: Option<String>,
     /// Does what `xebec cluster reset` does to a stopped master, and ends.
-    #[arg(long)]
+    #[arg(long, help_heading = "Cluster")]
     pub cluster_reset: bool,
     /// Addresses of pods; each node gets a /24 of it [default: the cluster's, or 10.42.0.0/16].
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", help_heading = "Network")]
     pub cluster_cidr: Option<String>,
     /// Addresses of Services [default: the cluster's, or 10.43.0.0/16].
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", help_heading = "Network")]
     pub service_cidr: Option<String>,
     /// Address of the cluster's DNS, inside the service CIDR [default: the cluster's, or 10.43.0.10].
-    #[arg(long, value_name = "IP")]
+    #[arg(long, value_name = "IP", help_heading = "Network")]
     pub cluster_dns: Option<IpAddr>,
     /// Domain under which Services have their names [default: the cluster's, or cluster.local].
-    #[arg(long, value_name = "DOMAIN", value_parser = host_name)]
+    #[arg(long, value_name = "DOMAIN", value_parser = host_name, help_heading = "Network")]
     pub cluster_domain: Option<String>,
     /// Another name or address that the API's certificate is valid for. May be repeated.
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name, help_heading = "Network")]
     pub tls_san: Vec<String>,
     /// Also write the admin kubeconfig here (mode 600).
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub write_kubeconfig: Option<PathBuf>,
     /// Run no node agent: this master runs no pods.
-    #[arg(long)]
+    #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,
     /// A part of the cluster that is not wanted, and is removed where it is there: `local-storage` is the StorageClass `local`. Give the
     /// same on all masters.
-    #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "NAME",
+        value_delimiter = ',',
+        help_heading = "Cluster"
+    )]
     pub disable: Vec<Component>,
     /// Which controllers run while this master leads, with kube-controller-manager's names: `*` for all, NAME for one, -NAME to
     /// leave one out, e.g. `*,-node-ipam-controller`. Give the same on all masters.
@@ -187,24 +220,25 @@ pub struct ServerArgs {
         long,
         value_name = "NAMES",
         default_value = "*",
-        allow_hyphen_values = true
+        allow_hyphen_values = true,
+        help_heading = "Cluster"
     )]
     pub controllers: ControllerList,
     /// Configuration of the scheduler (KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1): profiles, plugins and their
     /// settings. Give the same on all masters.
-    #[arg(long, value_name = "FILE", value_parser = scheduler_configuration)]
+    #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]
     pub scheduler_config: Option<SchedulerConfiguration>,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Audit log")]
     pub audit: audit::AuditArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Snapshots")]
     pub snapshots: snapshot::ScheduleArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Lost nodes")]
     pub node_loss: node_loss::NodeLossArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Autoscaling")]
     pub autoscaling: autoscaling::AutoscalingArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Node")]
     pub agent: node_agent::NodeArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Logging")]
     pub log: LogArgs,
 }
 
@@ -236,9 +270,9 @@ pub struct AgentArgs {
     /// Address of the node, its InternalIP [default: the address of the default route].
     #[arg(long, value_name = "IP")]
     pub node_ip: Option<IpAddr>,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Node")]
     pub agent: node_agent::NodeArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Logging")]
     pub log: LogArgs,
 }
 
@@ -402,7 +436,7 @@ pub struct StoreArgs {
     /// What is to be said about flags that only etcd has a use for.
     #[arg(skip)]
     pub heard: etcd_line::Heard,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Logging")]
     pub log: LogArgs,
 }
 

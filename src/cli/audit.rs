@@ -14,13 +14,13 @@ pub struct AuditArgs {
     /// [default: server/audit.log in the data directory].
     #[arg(long, value_name = "FILE")]
     pub audit_log_path: Option<PathBuf>,
-    /// Size at which the audit log's file is put aside, megabytes.
+    /// Size in megabytes at which the audit log is rotated.
     #[arg(long, value_name = "MB", default_value_t = 10)]
     pub audit_log_maxsize: u64,
-    /// Days after which files that were put aside are deleted; 0 never.
+    /// Days after which rotated audit logs are deleted; 0 keeps them.
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     pub audit_log_maxage: u64,
-    /// Files that are kept aside; 0 all.
+    /// Number of rotated audit logs to keep; 0 keeps all.
     #[arg(long, value_name = "NUMBER", default_value_t = 5)]
     pub audit_log_maxbackup: usize,
 }

@@ -316,12 +316,11 @@ pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
     released_at(RELEASES[RELEASES.len() - 1], directory)
 }
 
-/// The binary of one of [`RELEASES`], unpacked; none if it does not lie beside the project.
+/// The binary of one of [`RELEASES`], unpacked; none, and the test counts as skipped, without the outside data.
 pub fn released_at(commit: &str, directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
-    let packed = repository().join(format!("../shared/released/{commit}/xebec.xz"));
-    if !packed.is_file() {
+    let Some(packed) = skip::outside_data(&format!("released/{commit}/xebec.xz")) else {
         return Ok(None);
-    }
+    };
     let program = directory.path().join("xebec");
     let unpack = "xz -dc \"$1\" >\"$2\" && chmod +x \"$2\"";
     let mut command = Command::new("sh");

@@ -33,6 +33,11 @@ impl Scripts {
         self.directory.path().join("data")
     }
 
+    /// In place of the caller's `~/.kube`.
+    fn kube_dir(&self) -> std::path::PathBuf {
+        self.directory.path().join("kube")
+    }
+
     fn run(&self, name: &str) -> Result<Output> {
         let images = example_images()?;
         let target = images.parent().context("the archive lies in a folder")?;
@@ -40,6 +45,8 @@ impl Scripts {
         command
             .env("DATA_DIR", self.data_dir())
             .env("RUN_DIR", self.directory.path().join("run"))
+            .env_remove("SUDO_USER")
+            .env("KUBE_DIR", self.kube_dir())
             .env("CARGO_TARGET_DIR", target)
             .env("XEBEC", binary()?)
             .env("XEBEC_FLAGS", &self.flags);
@@ -98,19 +105,17 @@ fn containerds(data_dir: &Path) -> Result<String> {
 fn up_look_around_and_down() -> Result<()> {
     let scripts = Scripts::new()?;
     let said = scripts.ok("up.sh")?;
-    let kubeconfig = scripts.data_dir().join("server/admin.kubeconfig");
-    contains(
-        &said,
-        &format!("export KUBECONFIG={}", kubeconfig.display()),
-    )?;
-    contains(&said, "kubectl apply -f packaging/examples/hello.yaml")?;
+    contains(&said, "the example answers at http://localhost:30080")?;
+    let kubeconfig = scripts.kube_dir().join("config");
     let program = kubectls().into_iter().next().context("no kubectl")?;
     let kubectl = Kubectl::new(program, &kubeconfig);
     let everything = kubectl.run("get nodes,all -A")?;
+    let everything = everything.split_whitespace().collect::<Vec<_>>().join(" ");
     for part in [
-        "node/node-1   Ready    control-plane",
-        "service/kubernetes   ClusterIP   10.43.0.1",
-        "service/kube-dns     ClusterIP   10.43.0.10",
+        "node/node-1 Ready control-plane",
+        "service/kubernetes ClusterIP 10.43.0.1",
+        "service/kube-dns ClusterIP 10.43.0.10",
+        "deployment.apps/hello",
     ] {
         contains(&everything, part)?;
     }
@@ -120,6 +125,8 @@ fn up_look_around_and_down() -> Result<()> {
     ensure!(!kubectl.try_run("get nodes", "")?.success, "it is down");
     scripts.ok("clean-data.sh")?;
     let left: Vec<_> = std::fs::read_dir(scripts.data_dir())?.collect();
+    ensure!(left.is_empty(), "{left:?}");
+    let left: Vec<_> = std::fs::read_dir(scripts.kube_dir())?.collect();
     ensure!(left.is_empty(), "{left:?}");
     let processes = containerds(&scripts.data_dir())?;
     ensure!(processes.is_empty(), "{processes}");

@@ -37,7 +37,7 @@ const HARMS: [(&str, Harm); 5] = [
 #[test]
 fn databases_keep_their_rows() -> Result<()> {
     let Some(programs) = from_conda() else {
-        eprintln!("skipped: PostgreSQL is not installed");
+        skip::because("PostgreSQL is not installed");
         return Ok(());
     };
     let mut cluster = found()?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
 use serde_json::{Map, Value, json};
-use tests::{Cluster, Kubectl, contains, eventually, repository};
+use tests::{Cluster, Kubectl, contains, eventually};
 
 /// Texts that schemas may want by a pattern.
 const TEXTS: [&str; 5] = [
@@ -29,11 +29,11 @@ const BY_RULES: [(&str, &str, &str); 2] = [
 ];
 
 fn files() -> Result<Vec<PathBuf>> {
-    let Ok(folder) = std::fs::read_dir(repository().join("../shared/software/crds")) else {
+    let Some(folder) = skip::outside_data("software/crds") else {
         return Ok(Vec::new());
     };
     let mut files = Vec::new();
-    for entry in folder {
+    for entry in std::fs::read_dir(folder)? {
         files.push(entry?.path());
     }
     files.sort();
@@ -44,7 +44,6 @@ fn files() -> Result<Vec<PathBuf>> {
 fn definitions_of_real_software_are_served() -> Result<()> {
     let files = files()?;
     if files.is_empty() {
-        eprintln!("skipped: no definitions lie beside the project");
         return Ok(());
     }
     let cluster = Cluster::control_plane()?;

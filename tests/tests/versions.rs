@@ -63,7 +63,6 @@ fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>
 fn a_cluster_skips_a_version_only_when_it_is_stopped() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released_at(RELEASES[0], &directory)? else {
-        eprintln!("skipped: no released binary lies beside the project");
         return Ok(());
     };
     let network = Network::new()?;

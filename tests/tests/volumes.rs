@@ -132,7 +132,7 @@ fn databases_outlive_faults() -> Result<()> {
     let program = binary()?.with_file_name("chaos");
     let directory = tempfile::tempdir()?;
     let mut command = Command::new(program);
-    command.args(["run", "--level=nodes", "--minutes=1", "--seed=2"]);
+    command.args(["run", "--level=nodes", "--minutes=1.25", "--seed=2"]);
     command.arg("--faults=kill,agent,containers,reboot,provision,drain");
     command
         .arg("--data-dir")

@@ -454,7 +454,7 @@ impl Drop for Cleanup {
 fn on_a_node<F: Future<Output = ()> + 'static>(test: fn(PathBuf) -> F) {
     let needed = ["containerd", "runc", "ctr", "nft", "ip", "busybox"];
     if let Some(reason) = missing(&needed) {
-        eprintln!("skipped: {reason}");
+        skip::because(reason);
         return;
     }
     let dir = tempfile::tempdir().expect("temporary directory");

@@ -143,7 +143,7 @@ mod tests {
     /// Runs a test with a `/run` of its own, which no other process sees.
     fn with_run(propagation: MsFlags, test: fn()) {
         if let Some(why) = missing(&["ip"]) {
-            eprintln!("not run: {why}");
+            skip::because(why);
             return;
         }
         let alone = std::thread::spawn(move || {

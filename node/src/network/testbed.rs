@@ -16,7 +16,7 @@ pub(crate) fn missing(programs: &[&str]) -> Option<String> {
     programs
         .iter()
         .find(|program| crate::containerd::find_program(program).is_none())
-        .map(|program| format!("{program} is not installed"))
+        .map(skip::missing_tool)
 }
 
 /// A thread in a network namespace of its own.

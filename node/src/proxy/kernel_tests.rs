@@ -126,7 +126,7 @@ fn each_mode(bridge_netfilter: bool, test: impl Fn(&Bed)) {
         (ProxyMode::Iptables, "iptables"),
     ] {
         match missing(&["nft", "ip", program]) {
-            Some(reason) => eprintln!("{mode:?} skipped: {reason}"),
+            Some(reason) => skip::because(format!("{mode:?}: {reason}")),
             None => test(&Bed::new(mode, bridge_netfilter)),
         }
     }

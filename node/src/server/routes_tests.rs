@@ -161,6 +161,7 @@ async fn the_read_only_port_only_tells() {
     let told = [
         "/healthz",
         "/pods",
+        "/pods/",
         "/stats/summary",
         "/metrics",
         "/metrics/resource",

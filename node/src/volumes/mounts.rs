@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn binding_and_unmounting_may_come_twice() {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("not run: it must run as root");
+            skip::because("it must run as root");
             return;
         }
         let directory = tempfile::tempdir().expect("a directory");

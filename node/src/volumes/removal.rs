@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn what_is_mounted_keeps_its_data() {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("not run: it must run as root");
+            skip::because("it must run as root");
             return;
         }
         let directory = tempfile::tempdir().expect("a directory");

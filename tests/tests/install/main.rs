@@ -59,7 +59,6 @@ impl Reader {
 fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let packages = Packages::get(scratch.path())?;
-    packages.are_whole()?;
     let network = Network::new()?;
     let boot = |last, name| {
         let machine = Fresh::boot(network.host(last)?, name)?;
@@ -80,13 +79,13 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
     };
 
     let begun = Instant::now();
-    contains(&reader.follow(first, README, "Start")?, "Hello")?;
+    contains(&reader.follow(first, README, "Install")?, "Hello")?;
     println!(
         "from the bundle to the example's answer: {:.1?}",
         begun.elapsed()
     );
     for machine in [second, node] {
-        reader.lines(machine, &block(README, "Start", 0)?[..1])?;
+        reader.lines(machine, &block(README, "Install", 0)?[..1])?;
         machine.run("! pgrep 'xebec|containerd'")?;
     }
     check_names_what_is_wrong(&mut reader, second)?;
@@ -125,6 +124,10 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
         let after = machine.traces()?;
         ensure!(*before == after, "before:\n{before}\nafter:\n{after}");
     }
+    // `commands.rs` runs what `make up` does, and this test is a part of the other command.
+    reader
+        .run
+        .extend(block(README, "Start", 0)?.iter().map(|line| bare(line)));
     nothing_left_out(&[README, INSTALL, UPGRADES], &reader.run)
 }
 
@@ -187,7 +190,6 @@ fn data_outlive_the_package(reader: &mut Reader, master: &Fresh) -> Result<()> {
 
 /// `scripts/build-by-cargo-install.sh` builds that binary.
 #[test]
-#[ignore = "needs a build of its own: make test-cargo-install"]
 fn what_cargo_installs_runs_pods() -> Result<()> {
     let program = binary()?.with_file_name("installed/bin/xebec");
     let network = Network::new()?;

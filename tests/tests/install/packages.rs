@@ -5,7 +5,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{binary, contains, kubectls, repository, run};
+use tests::{Process, binary, contains, eventually, free_port, kubectls, repository, run};
+
+use crate::fresh::PATIENCE;
 
 pub struct Packages(PathBuf);
 
@@ -48,7 +50,7 @@ impl Packages {
         Ok(self.0.join(self.shell(&format!("ls {pattern}"))?.trim()))
     }
 
-    pub fn are_whole(&self) -> Result<()> {
+    fn are_whole(&self) -> Result<()> {
         self.shell("sha256sum --check SHA256SUMS")?;
         for list in [
             "tar -tf *.tar.gz",
@@ -77,4 +79,49 @@ impl Packages {
         ensure!(has("openraft") && has("librocksdb-sys") && !has("proptest"));
         Ok(())
     }
+}
+
+/// The short form of packaging, for the gate. The installer downloads from loopback; the package manager only notes what it is given.
+#[test]
+fn packages_are_whole_and_the_installer_takes_no_other() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let packages = Packages::get(scratch.path())?;
+    packages.are_whole()?;
+
+    let served = scratch.path().join("served");
+    std::fs::create_dir(&served)?;
+    packages.shell(&format!("cp SHA256SUMS *.deb {}", served.display()))?;
+    let port = free_port()?;
+    let mut server = Command::new("busybox");
+    server.args(["httpd", "-f", "-p", &format!("127.0.0.1:{port}"), "-h"]);
+    let _server = Process::start(server.arg(&served), &scratch.path().join("log"))?;
+    eventually("the folder is served", PATIENCE, || {
+        Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)
+    })?;
+    let install = || {
+        let script = r#"
+            mkdir -p bin
+            for name in apt-get xebec; do printf '#!/bin/sh\necho %s "$@"\n' $name >bin/$name; chmod +x bin/$name; done
+            PATH=$PWD/bin:$PATH no_proxy=127.0.0.1 sh -s - server --tls-san example <"$1""#;
+        let mut command = Command::new("sh");
+        command
+            .args(["-ec", script, "sh"])
+            .current_dir(scratch.path());
+        command.arg(repository().join("packaging/install.sh"));
+        run(
+            command.env("XEBEC_URL", format!("http://127.0.0.1:{port}")),
+            "",
+        )
+    };
+    let said = install()?.ok()?;
+    contains(
+        &said,
+        "apt-get install --yes --no-install-recommends ./xebec_",
+    )?;
+    contains(&said, "xebec install server --tls-san example")?;
+
+    Packages(served).shell("echo >>$(ls *.deb)")?;
+    let refused = install()?;
+    ensure!(!refused.success && !refused.stdout.contains("apt-get"));
+    contains(&refused.stderr, "does not match its checksum")
 }

@@ -191,7 +191,6 @@ fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> 
 fn the_alarm_that_the_last_release_left_on_a_full_disk_goes() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released(&directory)? else {
-        eprintln!("skipped: no released binary lies beside the project");
         return Ok(());
     };
     let network = Network::new()?;

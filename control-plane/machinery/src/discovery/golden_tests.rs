@@ -1,19 +1,13 @@
 //! Compares discovery with what Kubernetes 1.36 answers, where that data is at hand.
 
-use std::path::PathBuf;
-
 use serde_json::Value;
 
 use super::*;
 
 /// Golden discovery documents, or `None` where the folder is absent.
 fn golden(file: &str) -> Option<Value> {
-    let root = std::env::var_os("XEBEC_GOLDEN").map(PathBuf::from);
-    let root = root.unwrap_or_else(|| {
-        let manifest = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-        PathBuf::from(manifest).join("../../../shared/kubernetes")
-    });
-    let text = std::fs::read(root.join("discovery").join(file)).ok()?;
+    let folder = skip::outside_data("kubernetes/discovery")?;
+    let text = std::fs::read(folder.join(file)).ok()?;
     Some(serde_json::from_slice(&text).expect("golden files are JSON"))
 }
 

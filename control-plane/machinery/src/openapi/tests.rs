@@ -1,7 +1,5 @@
 //! The generated documents against those of an upstream API server, where they are at hand.
 
-use std::path::PathBuf;
-
 use super::*;
 
 fn document(path: &str) -> Value {
@@ -11,9 +9,8 @@ fn document(path: &str) -> Value {
 }
 
 fn golden(path: &str) -> Option<Value> {
-    let manifest = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-    let folder = format!("{manifest}/../../../shared/kubernetes/openapi-v3");
-    let file = PathBuf::from(folder).join(format!("{}_openapi.json", path.replace('/', "__")));
+    let folder = skip::outside_data("kubernetes/openapi-v3")?;
+    let file = folder.join(format!("{}_openapi.json", path.replace('/', "__")));
     let text = std::fs::read(file).ok()?;
     Some(serde_json::from_slice(&text).expect("golden data is JSON"))
 }

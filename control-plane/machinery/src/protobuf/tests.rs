@@ -20,9 +20,10 @@ const SKIPPED: [&str; 3] = [
 
 /// Name, JSON and protobuf of every object; none where the files are not at hand.
 fn golden_objects() -> Vec<(String, Vec<u8>, Vec<u8>)> {
-    let manifest = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-    let root = PathBuf::from(manifest).join("../../../shared/kubernetes/wire");
-    let paths = std::fs::read_dir(root).into_iter().flatten();
+    let folder = skip::outside_data("kubernetes/wire");
+    let paths = folder
+        .into_iter()
+        .flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));
     let paths = paths.map(|file| file.expect("an entry").path());
     let object = |path: PathBuf| {
         let name = path.file_stem().expect("a name").to_string_lossy();

@@ -47,7 +47,7 @@ fn a_node_that_lost_its_network_is_forgotten() {
 #[test]
 fn the_kernel_follows_nodes_and_links() {
     if let Some(reason) = missing(&["ip", "bridge"]) {
-        eprintln!("skipped: {reason}");
+        skip::because(reason);
         return;
     }
     let (node, other) = (Namespace::new(), Namespace::new());
@@ -108,7 +108,7 @@ fn the_kernel_follows_nodes_and_links() {
 #[test]
 fn pods_behind_a_router_are_reached_through_the_tunnel() {
     if let Some(reason) = missing(&["ip"]) {
-        eprintln!("skipped: {reason}");
+        skip::because(reason);
         return;
     }
     let (a, b, router) = (Namespace::new(), Namespace::new(), Namespace::new());

@@ -153,7 +153,7 @@ fn is_healthy(agent: &Agent) {
 
 fn bed(mode: ProxyMode) -> Option<(Bed, Agent)> {
     if let Some(reason) = missing(&["nft", "ip", "bridge", "iptables"]) {
-        eprintln!("skipped: {reason}");
+        skip::because(reason);
         return None;
     }
     let bed = Bed::new(mode, false);

@@ -138,7 +138,7 @@ impl Bench {
     /// None if the test cannot mount anything.
     fn new() -> Option<Bench> {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("not run: it must run as root");
+            skip::because("it must run as root");
             return None;
         }
         let directory = tempfile::tempdir().expect("a directory");

@@ -245,7 +245,7 @@ mod tests {
         let image = directory.path().join("image");
         for kind in &KINDS {
             if find_program(kind.make.0).is_none() {
-                eprintln!("not run: {} is not installed", kind.make.0);
+                skip::because(skip::missing_tool(kind.make.0));
                 continue;
             }
             let file = File::create(&image).expect("a file");

@@ -20,7 +20,7 @@ fn missing() -> Option<String> {
     }
     let needed = ["losetup", "mkfs.ext4", "resize2fs", "unshare"];
     let absent = needed.iter().find(|name| find_program(name).is_none());
-    let absent = absent.map(|name| format!("{name} is not installed"));
+    let absent = absent.map(skip::missing_tool);
     absent.or_else(|| (!Path::new("/dev/loop-control").exists()).then(|| "no loop devices".into()))
 }
 
@@ -33,7 +33,7 @@ struct Bed {
 impl Bed {
     fn new() -> Option<Bed> {
         if let Some(why) = missing() {
-            eprintln!("not run: {why}");
+            skip::because(why);
             return None;
         }
         Some(Bed::on(std::env::temp_dir().as_path()))
@@ -210,7 +210,7 @@ async fn a_volume_grows_in_use_or_with_its_next_pod() {
     let Some(bed) = Bed::new() else { return };
     for (name, mib) in [("ext4", 32), ("xfs", 320)] {
         if find_program(&format!("mkfs.{name}")).is_none() {
-            eprintln!("not run: mkfs.{name} is not installed");
+            skip::because(skip::missing_tool(format!("mkfs.{name}")));
             continue;
         }
         let volume = volume(name, mounted());

@@ -214,11 +214,10 @@ fn texts_that_do_not_parse_speak_as_upstream() {
 /// Upstream's own encoding of every type must come back as it is.
 #[test]
 fn golden_objects_are_unchanged() {
-    let manifest = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-    let folder = format!("{manifest}/../../../shared/kubernetes/wire");
-    let Ok(entries) = std::fs::read_dir(folder) else {
+    let Some(folder) = skip::outside_data("kubernetes/wire") else {
         return;
     };
+    let entries = std::fs::read_dir(folder).expect("a folder");
     let mut seen = 0;
     let mut wrong = Vec::new();
     for entry in entries {

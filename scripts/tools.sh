@@ -1,0 +1,19 @@
+# Tools that no distribution packages: kept in Xebec's cache, and put on the PATH from there. Sourced, not run.
+TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/xebec
+# The binary and all tests in one go, from the same dependencies. With the planted bugs, which only a variable turns on, so that
+# build-planted-bugs.sh need not compile the store again.
+TEST_TARGETS=(--workspace --lib --bins --tests --features etcd-api/planted-bugs)
+
+# from_conda PACKAGE: into $TOOLS/PACKAGE/bin. Fails without micromamba.
+from_conda() {
+    micromamba create --yes --quiet --prefix "$TOOLS/$1" --channel conda-forge "$1" >/dev/null 2>&1
+}
+
+# cargo_tool NAME: makes `cargo NAME` work.
+cargo_tool() {
+    PATH=$PATH:$TOOLS/cargo-$1/bin
+    ! cargo "$1" --version >/dev/null 2>&1 || return 0
+    echo "==> Installing cargo-$1 into $TOOLS"
+    # Compiling it takes minutes.
+    from_conda "cargo-$1" || cargo install --locked "cargo-$1" --root "$TOOLS/cargo-$1"
+}
