@@ -106,6 +106,7 @@ impl Aggregation {
 
     /// Whether a path lies in a group and version that another server serves.
     pub fn is_remote(&self, path: &str) -> bool {
+        let path = path.strip_prefix("/openapi/v3").unwrap_or(path);
         let mut segments = path.strip_prefix("/apis/").unwrap_or_default().split('/');
         let named = segments.next().zip(segments.next());
         named.is_some_and(|(group, version)| self.remote(group, version).is_some())
@@ -150,7 +151,7 @@ impl Aggregation {
     pub async fn follow(self: Arc<Self>, backend: Arc<dyn Backend>, stop: CancellationToken) {
         let changes = match backend.watch(GROUP, PLURAL) {
             Ok(changes) => changes,
-            Err(status) => return tracing::error!(%status, "APIServices cannot be followed"),
+            Err(status) => return tracing::error!(%status, "failed to watch APIServices"),
         };
         let mut changes = changes.ready_chunks(CHANGES_AT_ONCE);
         let mut refresh = tokio::time::interval(REFRESH_INTERVAL);

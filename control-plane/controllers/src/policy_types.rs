@@ -163,7 +163,12 @@ impl Documents<'_> {
                 .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
                 .await;
             let document = match answer {
-                Ok(text) => serde_json::from_slice(&text).map_err(Status::internal_error)?,
+                // It may come from an aggregated API. Without a usable one, its types are not checked.
+                Ok(text) => api_machinery::parse_json(&text)
+                    .inspect_err(
+                        |error| tracing::warn!(path, %error, "failed to parse OpenAPI document"),
+                    )
+                    .map_or(Value::Null, |parsed| parsed.value),
                 Err(status) if status.is_not_found() => Value::Null,
                 Err(status) => return Err(status),
             };

@@ -79,7 +79,7 @@ impl Availability {
         for (group, plural) in watched {
             match backend.watch(group, plural) {
                 Ok(stream) => streams.push(stream),
-                Err(status) => return tracing::error!(%status, plural, "cannot be followed"),
+                Err(status) => return tracing::error!(%status, plural, "failed to watch"),
             }
         }
         let mut changes = futures::stream::select_all(streams).ready_chunks(CHANGES_AT_ONCE);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api_client::{Change, Informer, ObjectKey, is_not_found};
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -70,10 +70,13 @@ impl Controller for StaleDisruptions {
             .iter_mut()
             .flat_map(|s| s.conditions.iter_mut().flatten());
         for condition in conditions.filter(|c| c.type_ == "DisruptionTarget") {
-            condition.status = "False".into();
-            (condition.reason, condition.message) = (None, None);
-            condition.observed_generation = pod.metadata.generation;
-            condition.last_transition_time = Some(Time(now));
+            *condition = PodCondition {
+                type_: condition.type_.clone(),
+                status: "False".into(),
+                observed_generation: pod.metadata.generation,
+                last_transition_time: Some(Time(now)),
+                ..PodCondition::default()
+            };
         }
         match self.context.client.update_status(&changed).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
