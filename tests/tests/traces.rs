@@ -156,6 +156,7 @@ const MARKS: &[(&str, End)] = &[
     ("failure-domain.beta.kubernetes.io/region", User),
     ("failure-domain.beta.kubernetes.io/zone", User),
     ("ingressclass.kubernetes.io/is-default-class", User),
+    ("io.containerd.runtime.v2.task/k8s.io", NoMark),
     ("ipaddress.kubernetes.io/ip-family", WithObject),
     ("ipaddress.kubernetes.io/managed-by", WithObject),
     // On bookmarks, which are no stored objects.
