@@ -128,7 +128,7 @@ fn change_cas(operator: &mut Operator, first: &Fresh, second: &Fresh) -> Result<
     let sums = "cd /var/lib/xebec/server/tls; sha256sum etcd/peer-ca.key etcd/server-ca.key front-proxy-ca.key";
     let before = first.run(sums)?;
     operator.follow(first, "docs/operations.md", "Make new CAs", 0)?;
-    second.run("xebec cluster rejoin")?;
+    operator.follow(second, HA, "Rejoin a master", 0)?;
     voters(first, 2)?;
     let after = second.run(sums)?;
     let stayed = before.lines().zip(after.lines()).any(|(a, b)| a == b);
