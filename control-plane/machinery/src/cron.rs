@@ -75,6 +75,8 @@ impl Schedule {
         let mut at = Timestamp::from_second(from.as_second()).ok()?;
         let fields = match &self.rule {
             Rule::Every(pause) => return at.checked_add(*pause).ok(),
+            // A field of commas alone: not worth a look at every minute.
+            Rule::Fields(fields) if fields.minute.bits == 0 => return None,
             Rule::Fields(fields) => fields,
         };
         let start = self.zone.to_datetime(at);

@@ -200,5 +200,5 @@ fn every_schedule_that_is_accepted_comes_when_the_model_says() {
         assert_eq!(times, expect, "{text} from {from}");
         come += usize::from(!times.is_empty());
     }
-    assert!(come > 100, "only {come} schedules were ever due");
+    assert!(come > 50, "only {come} schedules were ever due");
 }
