@@ -13,9 +13,10 @@ pub fn init(args: &LogArgs) -> Result<()> {
     } else {
         "openraft=error,"
     };
-    // kube warns whenever `cluster-info` is read unverified, which is then checked against the hash of the CA.
-    let unverified = "kube_client::client::tls=error,";
-    let filter = EnvFilter::try_new(format!("{quiet}{unverified}{}", args.log_level))
+    // kube logs every failed request, which its caller reports, and every unverified read of `cluster-info`, which is then
+    // checked against the hash of the CA.
+    let kube = "kube_client::client::tls=error,kube_client::client::builder=off,";
+    let filter = EnvFilter::try_new(format!("{quiet}{kube}{}", args.log_level))
         .with_context(|| format!("--log-level: {} is no level and no filter", args.log_level))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -59,11 +59,6 @@ impl Runtime {
         })
     }
 
-    /// Whether the agent runs containerd itself.
-    pub(crate) fn is_own(&self) -> bool {
-        self.own.is_some()
-    }
-
     /// Starts containerd and what looks after it. Containers keep running after `stop`.
     pub(crate) fn spawn_tasks(&self, tasks: &TaskTracker, stop: &CancellationToken) {
         if let Err(error) = prepare_namespaces() {

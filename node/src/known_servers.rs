@@ -20,7 +20,8 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Has `servers` and the file `kept` follow what the cluster names.
 pub(crate) async fn follow(services: Arc<ServiceCache>, servers: Servers, kept: Option<PathBuf>) {
     let mut progress = services.progress();
-    let mut unsaved = false;
+    // Also if the cluster names only the configured server: the next start may be given another.
+    let mut unsaved = true;
     loop {
         // First: the cache may have been filled before this began, and then nothing changes any more.
         let found = named(&services);
