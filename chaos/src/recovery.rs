@@ -148,11 +148,7 @@ async fn ready(api: &mut Api, selector: &str, count: usize) -> Result<Vec<Json>>
             metadata["deletionTimestamp"].is_null(),
             "{name} is still terminating"
         );
-        ensure!(
-            is_ready,
-            "{name} is not Ready: {state}, {}",
-            status["conditions"]
-        );
+        ensure!(is_ready, "{name} is not Ready; its container: {state}");
     }
     ensure!(
         pods.len() == count,

@@ -196,6 +196,7 @@ impl Pods {
                     *old = desired;
                     news
                 });
+                handle.wakers.status.notify_one();
             }
             None => {
                 let handle = self.start(uid.clone(), desired, refusal);

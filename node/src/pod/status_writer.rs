@@ -1,21 +1,26 @@
-//! Writes one pod's status to the API: only what changed, the latest only, again until it is accepted.
+//! Writes one pod's status to the API: only what changed, the latest only, again until it is accepted, and again when
+//! somebody else changes it. The node lifecycle controller marks pods not ready, and a restore brings old statuses back.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Map, Value, json};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::conditions::OWNED;
 use super::spec;
+use super::worker::Desired;
 use crate::{api, metrics};
 
 /// First wait after the API did not take a status.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 /// The longest wait.
 const LAST_RETRY: Duration = Duration::from_secs(10);
+/// How long the watch may take to show a write of our own.
+const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Writes a pod's status without keeping its worker waiting.
 pub(crate) struct StatusWriter {
@@ -26,8 +31,13 @@ pub(crate) struct StatusWriter {
 }
 
 impl StatusWriter {
-    /// A writer for the pod, that knows the status that the pod has now.
-    pub(crate) fn start(client: kube::Client, pod: &Pod) -> StatusWriter {
+    /// A writer for the pod that `seen` shows. `updated` tells of every change of it, also those that are no news to its worker.
+    pub(crate) fn start(
+        client: kube::Client,
+        seen: watch::Receiver<Desired>,
+        updated: Arc<Notify>,
+    ) -> StatusWriter {
+        let pod = &seen.borrow().pod.clone();
         let (latest, statuses) = watch::channel(None);
         let api = Api::namespaced(client, spec::namespace(pod));
         let first = pod.status.clone().unwrap_or_default();
@@ -36,6 +46,9 @@ impl StatusWriter {
             name: spec::name(pod).into(),
             uid: spec::uid(pod).into(),
             written: first.clone(),
+            seen,
+            updated,
+            answered: pod.metadata.resource_version.clone(),
         };
         StatusWriter {
             latest,
@@ -44,14 +57,18 @@ impl StatusWriter {
         }
     }
 
-    /// Writes the status soon.
+    /// Writes the status soon, unless it is the last one.
     pub(crate) fn write(&self, status: PodStatus) {
-        self.latest.send_modify(|latest| {
+        self.latest.send_if_modified(|latest| {
+            if latest.as_ref() == Some(&status) {
+                return false;
+            }
             for (kind, end) in terminations(latest.as_ref().unwrap_or(&self.first), &status) {
                 let reason = end.reason.as_deref().unwrap_or_default();
                 metrics::container_terminated(kind, end.exit_code, reason);
             }
             *latest = Some(status);
+            true
         });
     }
 
@@ -90,7 +107,12 @@ struct Task {
     api: Api<Pod>,
     name: String,
     uid: String,
+    /// What the API has, as far as is known.
     written: PodStatus,
+    seen: watch::Receiver<Desired>,
+    updated: Arc<Notify>,
+    /// The resourceVersion whose status was last taken from `seen`.
+    answered: Option<String>,
 }
 
 impl Task {
@@ -123,10 +145,37 @@ impl Task {
                 }
             }
             // An end without an unseen status means that the last one is written.
-            if closed || statuses.changed().await.is_err() {
+            if closed {
                 return;
             }
+            tokio::select! {
+                changed = statuses.changed() => if changed.is_err() { return },
+                theirs = self.changed_by_others() => (self.written, accepted) = (theirs, None),
+            }
         }
+    }
+
+    /// The status that the API has, as soon as that is not the one that was written. A pod that others have ended stays ended.
+    async fn changed_by_others(&mut self) -> PodStatus {
+        loop {
+            if self.other_status().is_some() {
+                tokio::time::sleep(WATCH_DELAY).await;
+            }
+            if let Some((version, status)) = self.other_status() {
+                self.answered = version;
+                return status;
+            }
+            self.updated.notified().await;
+        }
+    }
+
+    /// With the pod's resourceVersion. Each counts once: a watch that stands still must not cause a write every second.
+    fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
+        let pod = self.seen.borrow().pod.clone();
+        let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
+        let is_other = *version != self.answered && *status != self.written;
+        let has_ended = spec::is_terminal_phase(status.phase.as_deref());
+        (is_other && !has_ended).then(|| (version.clone(), status.clone()))
     }
 
     /// False if the pod is gone.

@@ -58,6 +58,8 @@ pub(crate) struct Wakers {
     pub(crate) runtime: Arc<Notify>,
     /// An object that the pod refers to has changed.
     pub(crate) objects: Arc<Notify>,
+    /// The pod has changed in the API, perhaps in its status alone.
+    pub(crate) status: Arc<Notify>,
 }
 
 /// What the worker does after one round.
@@ -110,7 +112,11 @@ impl Worker {
                 shared.recorder.clone(),
                 wakers.runtime.clone(),
             ),
-            status: Some(StatusWriter::start(shared.client.clone(), &pod)),
+            status: Some(StatusWriter::start(
+                shared.client.clone(),
+                desired.clone(),
+                wakers.status.clone(),
+            )),
             observed: Observed::default(),
             last_status,
             pulls: PullBackoff::default(),
@@ -212,9 +218,7 @@ impl Worker {
             // Whoever hears of it may send the next pod at once.
             self.shared.allocations.remove(spec::uid(pod));
         }
-        if let Some(writer) = &self.status
-            && status != self.last_status
-        {
+        if let Some(writer) = &self.status {
             writer.write(status.clone());
         }
         let runs = |status: &PodStatus| status.phase.as_deref() == Some("Running");

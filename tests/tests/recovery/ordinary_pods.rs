@@ -177,6 +177,14 @@ fn ordinary_pods_start() -> Result<()> {
     ))?;
     becomes(&kubectl, "resized", limit, "200m")?;
 
+    // As the node lifecycle controller or a restore does it: the node says again what is true.
+    let patch = json!({"status": {"conditions": [{"type": "PodReadyToStartContainers", "status": "False"}]}});
+    kubectl.run(&format!(
+        "patch pod resized --subresource=status --patch={patch}"
+    ))?;
+    let condition = r#".status.conditions[?(@.type=="PodReadyToStartContainers")].status"#;
+    becomes(&kubectl, "resized", condition, "True")?;
+
     becomes(&kubectl, "stuck", ".status.phase", "Failed")?;
     let node = |path: &str| kubectl.run(&format!("get --raw /api/v1/nodes/node/proxy/{path}"));
     contains(&node("runningpods")?, "resized")?;
