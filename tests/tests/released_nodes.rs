@@ -60,6 +60,8 @@ fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
         for machine in &mut machines {
             machine.program = binary()?;
             machine.spawn()?;
+            // The master first, as the docs say.
+            eventually("the API is back", PATIENCE, || kubectl.run("get nodes"))?;
         }
         goes_on(&kubectl, &before).context(release)?;
     }

@@ -59,10 +59,12 @@ pub enum Record {
 impl Record {
     /// It changes which files there are: seldom, and what is hard to get right.
     pub fn is_of_names(&self) -> bool {
-        matches!(
-            self,
-            Self::File { .. } | Self::Folder { .. } | Self::Remove { .. } | Self::Rename { .. }
-        )
+        match self {
+            // The reserve of inodes is many numbered files that mean nothing.
+            Self::File { name, .. } => !name.iter().all(u8::is_ascii_digit),
+            Self::Folder { .. } | Self::Remove { .. } | Self::Rename { .. } => true,
+            _ => false,
+        }
     }
 }
 
