@@ -97,7 +97,10 @@ impl Heartbeat {
         memory.response = response.filter(|response| is_recent && is_newer(response, &seen));
         let node = memory.response.clone().unwrap_or(seen);
         let stored = node.status.clone().unwrap_or_default();
-        self.ask_runtime(&mut memory.runtime).await;
+        // A runtime that is known to hang would only delay the report of it.
+        if !problems.iter().any(|problem| problem.check == "runtime") {
+            self.ask_runtime(&mut memory.runtime).await;
+        }
         let now = Timestamp::now();
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
         let free = Free::read(&self.config.data_dir);
