@@ -4,7 +4,8 @@
 
 mod gate;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -15,6 +16,7 @@ use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
+use crate::containerd::{delete_task, has_leaked_task};
 use crate::metrics::Timed;
 pub(crate) use gate::{Gate, Hold};
 
@@ -33,6 +35,7 @@ pub(crate) type Result<T> = std::result::Result<T, Status>;
 /// A CRI v1 runtime.
 #[derive(Clone)]
 pub(crate) struct Cri {
+    socket: Arc<Path>,
     channel: Channel,
     gate: Gate,
     runtime: RuntimeServiceClient<Timed<Channel>>,
@@ -54,6 +57,7 @@ impl Cri {
     /// A client of the runtime at `endpoint` (`unix:///path`); connects when first used, and again when the runtime restarts.
     pub(crate) fn new(endpoint: &str) -> Cri {
         let path = socket_path(endpoint);
+        let socket = path.as_path().into();
         let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(
             tower::service_fn(move |_: Uri| {
                 let path = path.clone();
@@ -65,6 +69,7 @@ impl Cri {
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             images: ImageServiceClient::new(Timed::runtime(channel.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            socket,
             channel,
             gate: Gate::default(),
         }
@@ -288,6 +293,16 @@ impl Cri {
     }
 
     pub(crate) async fn remove_container(&self, id: &str) -> Result<()> {
+        match self.try_remove_container(id).await {
+            Err(status) if has_leaked_task(&status) => {
+                delete_task(&self.socket, id).await;
+                self.try_remove_container(id).await
+            }
+            removed => removed,
+        }
+    }
+
+    async fn try_remove_container(&self, id: &str) -> Result<()> {
         let message = cri::RemoveContainerRequest {
             container_id: id.into(),
         };

@@ -81,6 +81,17 @@ async fn start(
     config: cri::PodSandboxConfig,
     container: cri::ContainerConfig,
 ) -> String {
+    let container = create(cri, sandbox, config, container).await;
+    cri.start_container(&container).await.expect("it starts");
+    container
+}
+
+async fn create(
+    cri: &Cri,
+    sandbox: &str,
+    config: cri::PodSandboxConfig,
+    container: cri::ContainerConfig,
+) -> String {
     let image = cri::ImageSpec {
         image: IMAGE.into(),
         ..Default::default()
@@ -93,9 +104,7 @@ async fn start(
         }),
         sandbox_config: Some(config),
     };
-    let container = cri.create_container(request).await.expect("a container");
-    cri.start_container(&container).await.expect("it starts");
-    container
+    cri.create_container(request).await.expect("a container")
 }
 
 fn web(pod: &str) -> cri::ContainerConfig {
@@ -369,6 +378,16 @@ async fn lose_containers(agent_dir: PathBuf) {
     agent.until_healthy().await;
     let live = api.live_tasks().await.expect("tasks");
     assert_eq!(live, [pod.sandbox.clone()].into());
+
+    // What a start leaves that is cancelled: a task of which CRI knows nothing.
+    let config = sandbox_config("three", &agent_dir);
+    let third = create(&agent.cri, &pod.sandbox, config, web("three")).await;
+    let behind_cri = ["tasks", "start", "--detach", "--null-io", &third];
+    ctr(&agent.socket(), &behind_cri, &[])
+        .await
+        .expect("a task");
+    agent.cri.remove_container(&third).await.expect("removed");
+    assert_eq!(api.live_tasks().await.expect("tasks"), live);
     remove(&agent.cri, &[pod]).await;
     agent.stop().await;
 }

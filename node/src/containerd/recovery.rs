@@ -58,12 +58,24 @@ fn cri_name(extensions: &HashMap<String, super::api::Any>) -> Option<String> {
     Some(record["Metadata"]["Name"].as_str()?.to_owned())
 }
 
+/// Whether a removal failed for a task that CRI does not know. A `StartContainer` that was cancelled leaves one, which holds the
+/// container's volumes for ever.
+pub(crate) fn has_leaked_task(removal: &Status) -> bool {
+    removal.message().contains("cannot delete running task")
+}
+
+/// Kills and deletes a container's task, if it has one. If the task stays, the container's removal says so.
+pub(crate) async fn delete_task(socket: &Path, id: &str) {
+    if let Err(error) = ctr(socket, &["tasks", "delete", "--force", id], &[]).await {
+        tracing::debug!(id, %error, "cannot delete a container's task");
+    }
+}
+
 /// Kills and removes containers that CRI cannot manage.
 pub(super) async fn remove(socket: &Path, ids: &[String]) -> Result<(), ContainerdError> {
     for id in ids {
         tracing::warn!(id, "removing a container that containerd cannot load");
-        // Most have no task; if one stays, the next command says so.
-        let _ = ctr(socket, &["tasks", "delete", "--force", id], &[]).await;
+        delete_task(socket, id).await;
         ctr(socket, &["containers", "delete", id], &[]).await?;
     }
     Ok(())
