@@ -8,14 +8,12 @@ use std::sync::Arc;
 
 use api_client::{Backend, Client, Informers, User};
 use api_machinery::Status;
-use api_server::{
-    Availability, ClockSteps, ObjectReader, TASK_FIX, aggregate_cluster_roles, keep_quotas,
-};
+use api_server::{Availability, ObjectReader, TASK_FIX, aggregate_cluster_roles, keep_quotas};
 use bytes::Bytes;
 use controllers::Options;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use health::Health;
+use health::{ClockSteps, Health};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
+use health::ClockSteps;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
@@ -19,7 +20,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::admission::Refusal;
 use crate::api::WatchBackoff;
-use crate::clock::Moment;
 use crate::labels;
 use crate::pod::{Desired, Wakers, Worker, spec};
 use crate::shared::Shared;
@@ -136,8 +136,9 @@ impl Pods {
 
     /// Has every worker look at its tokens and timers again when the clock steps. Never returns.
     pub(crate) async fn follow_clock(self: Arc<Self>) {
+        let mut steps = ClockSteps::new();
         loop {
-            Moment::now().next_step().await;
+            steps.next().await;
             tracing::info!("the clock has stepped");
             let handles = self.handles.lock();
             handles.values().for_each(|h| h.wakers.objects.notify_one());

@@ -7,7 +7,6 @@ mod admission;
 mod allocation;
 mod api;
 mod cgroups;
-mod clock;
 mod config;
 mod connections;
 mod container_config;

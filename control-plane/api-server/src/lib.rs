@@ -15,7 +15,6 @@ mod body;
 mod bootstrap;
 mod cache;
 mod chain;
-mod clock;
 mod compaction;
 mod compression;
 mod conditions;
@@ -85,7 +84,6 @@ pub use admission::resource_quota;
 pub use admission::{DefaultTolerations, keep_quotas};
 pub use aggregation::Availability;
 pub use audit::{AuditConfig, AuditError};
-pub use clock::ClockSteps;
 pub use config::{Config, Document, Inside, Security, Settings};
 pub use encryption::{ENCRYPTION_KEY_FILE, EncryptionError};
 pub use identity::{

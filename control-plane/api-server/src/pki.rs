@@ -21,13 +21,12 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
-use health::Health;
+use health::{ClockSteps, Health};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 
-use crate::clock::ClockSteps;
 use crate::tokens::{KeyError, TokenKeys};
 
 use authority::Authority;

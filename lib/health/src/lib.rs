@@ -4,7 +4,9 @@
 //! `xebec status` and a Node's conditions only read what was reported, so a part that hangs cannot hang them.
 
 mod check;
+mod clock;
 mod probe;
 mod supervise;
 
 pub use check::{Check, Health, Problem, describe};
+pub use clock::ClockSteps;

@@ -5,12 +5,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use health::ClockSteps;
 use kube::Client;
 
 use super::files::Certificate;
 use super::request::{self, Purpose, Subject};
 use super::{EnrollError, Enrolled};
-use crate::clock::Moment;
 
 /// The first wait after a request that failed; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ impl Enrolled {
         tokio::select! {
             () = tokio::time::sleep(time) => true,
             () = self.ca_changed.notified() => false,
-            () = Moment::now().next_step() => false,
+            () = ClockSteps::new().next() => false,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use health::ClockSteps;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
@@ -9,7 +10,6 @@ use k8s_openapi::jiff;
 use kube::api::{Api, PostParams};
 use parking_lot::Mutex;
 
-use crate::clock::Moment;
 use crate::pod::spec;
 
 /// How long a token is valid unless the pod asks for another time, in seconds.
@@ -28,7 +28,7 @@ struct Token {
     expires: Timestamp,
     refresh_at: Timestamp,
     /// After a step of the clock the two times say nothing.
-    issued: Moment,
+    issued: ClockSteps,
 }
 
 /// Tokens that pods hold now.
@@ -84,7 +84,7 @@ impl Tokens {
         let key = (spec::uid(pod).to_string(), audience, seconds);
         let now = Timestamp::now();
         let held = self.held.lock().get(&key).cloned();
-        let is_fresh = |t: &&Token| now < t.refresh_at && !t.issued.clock_has_stepped();
+        let is_fresh = |t: &&Token| now < t.refresh_at && !t.issued.has_stepped();
         if let Some(token) = held.as_ref().filter(is_fresh) {
             return Ok((token.clone(), token.refresh_at));
         }
@@ -143,7 +143,7 @@ impl Tokens {
             text: status.token.unwrap_or_default(),
             expires: now.checked_add(lifetime).unwrap_or(Timestamp::MAX),
             refresh_at: now + age,
-            issued: Moment::now(),
+            issued: ClockSteps::new(),
         })
     }
 }

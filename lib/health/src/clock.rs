@@ -35,6 +35,11 @@ impl ClockSteps {
         }
     }
 
+    /// Whether there was a step since this was made, or since the last one that [`Self::next`] returned for.
+    pub fn has_stepped(mut self) -> bool {
+        self.advance(Self::new())
+    }
+
     /// Whether the clock was stepped between the last reading and this one.
     fn advance(&mut self, now: Self) -> bool {
         let expected = self.wall + (now.monotonic - self.monotonic);
