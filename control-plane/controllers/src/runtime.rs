@@ -48,7 +48,8 @@ async fn run(
     // The parts report here. What they reported ends with the term.
     let parts = Health::default();
     let panics = Arc::new(Panics::new(parts.check("reconcile", FIX)));
-    for row in rows.iter().filter(|row| options.controllers.runs(row.name)) {
+    let wanted = || rows.iter().filter(|row| options.controllers.runs(row.name));
+    for row in wanted() {
         let user = if row.identity.contains(':') {
             User::component(row.identity)
         } else {
@@ -69,7 +70,7 @@ async fn run(
         let start = move || run_controller(row, context.clone(), panics.clone());
         tasks.spawn(check.supervise(shutdown.clone(), start));
     }
-    tracing::info!("controllers started");
+    tracing::info!(controllers = wanted().count(), "controllers started");
     let check = options.health.check("controllers", FIX);
     let reporting = report(&check, &parts, informers.health());
     shutdown.run_until_cancelled(reporting).await;
