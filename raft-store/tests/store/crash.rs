@@ -243,7 +243,7 @@ async fn child(spec: &str) {
     match kind {
         "sync" => fault::fail_log_sync_after(30),
         "clean" => fault::fail_cleaning(),
-        _ => {}
+        _ => drop(tokio::spawn(die_when_waiting(store.clone()))),
     }
     for n in 0..100_000 {
         let key = format!("k{}", n % 50);
@@ -268,6 +268,15 @@ async fn child(spec: &str) {
             unreachable!("nothing was cleaned: {compacted:?}");
         }
     }
+}
+
+async fn die_when_waiting(store: Store) {
+    while !store.disk_status().is_waiting {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    eprintln!("a write waits for space");
+    // Without the handlers of an exit, which would wait for RocksDB's threads.
+    let _ = Command::new("sh").args(["-c", "kill -KILL $PPID"]).status();
 }
 
 /// Runs the child until it ends by itself; what it acknowledged, and what it said.
@@ -296,7 +305,8 @@ fn run_child(test: &str, spec: &str) -> (Acknowledged, String) {
     }
     let status = process.wait().expect("the child ends");
     let said = said.join().expect("no panic").expect("it is read");
-    assert_eq!(status.code(), Some(1), "{said}");
+    let killed = spec.starts_with("full:");
+    assert_eq!(status.code(), (!killed).then_some(1), "{said}");
     (acknowledged, said)
 }
 
@@ -334,7 +344,7 @@ fn a_failed_cleaning_ends_the_process() {
 }
 
 #[test]
-fn a_disk_full_to_the_brim_ends_the_process_with_advice() {
+fn a_member_that_dies_while_it_waits_for_space_loses_nothing() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     if let Ok(spec) = std::env::var(CHILD) {
         return runtime.block_on(child(&spec));
@@ -344,16 +354,16 @@ fn a_disk_full_to_the_brim_ends_the_process_with_advice() {
         .args(["-t", "tmpfs", "-o", "size=60m", "tmpfs"])
         .arg(dir.path())
         .status();
-    if !mounted.is_ok_and(|status| status.success()) {
-        eprintln!("not allowed to mount a small disk: nothing was tested");
-        return;
-    }
+    assert!(
+        mounted.unwrap().success(),
+        "this test mounts, and needs root"
+    );
     let path = dir.path().join("data");
     let spec = format!("full:{}", path.display());
-    let test = "a_disk_full_to_the_brim_ends_the_process_with_advice";
+    let test = "a_member_that_dies_while_it_waits_for_space_loses_nothing";
     let (acknowledged, said) = run_child(test, &spec);
     assert!(
-        said.contains("the disk is full: make room and start again"),
+        said.contains("a write waits for space") && acknowledged.len() > 10,
         "{said}"
     );
     let remounted = Command::new("mount")
