@@ -2,7 +2,7 @@
 
 mod act;
 mod links;
-mod node;
+mod on_node;
 mod schedule;
 mod symptoms;
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, node, symptoms};
+use super::{Kind, Step, Strike, Target, on_node, symptoms};
 use crate::cluster::disk::{self, Resource};
 use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
 use crate::observe::{Note, Observed};
@@ -234,7 +234,7 @@ impl Nemesis {
                 }
                 kill(cluster, targets).await
             }
-            of_a_node => node::strike(cluster, of_a_node, targets[0], random).await,
+            of_a_node => on_node::strike(cluster, of_a_node, targets[0], random).await,
         }
     }
 }
@@ -331,7 +331,7 @@ pub async fn heal(cluster: &mut Cluster) -> Result<()> {
         }
         was_full |= disk::empty(&cluster.members[number]);
     }
-    (0..cluster.agents.len()).try_for_each(|number| node::heal(cluster, number))?;
+    (0..cluster.agents.len()).try_for_each(|number| on_node::heal(cluster, number))?;
     cluster.start_all()?;
     if !cluster.agents.is_empty() {
         volumes::uncordon(cluster).await?;

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Kind;
-use super::node::{CONTAINERD, DNS, bridges, first_words, named, shell};
+use super::on_node::{CONTAINERD, DNS, bridges, first_words, named, shell};
 use crate::check::recovery::HEALTH_LIMIT;
 use crate::cluster::{API_PORT, Cluster};
 use crate::history::{Noticed, Symptom};
