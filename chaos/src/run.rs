@@ -284,6 +284,8 @@ impl Load {
 
 /// Disks that can be full: large enough for the store's own reserve.
 const DISK_BYTES: u64 = 320 << 20;
+/// A master also keeps its audit logs, and the stores that restores have replaced.
+const MASTER_DISK_BYTES: u64 = 1 << 30;
 
 /// The cluster that the run needs, its faults, and why others are left out.
 fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
@@ -314,7 +316,10 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         loopback: args.loopback,
         slow_fsync: kinds.contains(&Kind::SlowFsync).then_some(slow_fsync),
         clock_offset: either(Kind::Clock, Kind::NodeClock).then_some(clock_offset),
-        disk_bytes: either(Kind::FullDisk, Kind::FullInodes).then_some(DISK_BYTES),
+        disk_bytes: either(Kind::FullDisk, Kind::FullInodes).then_some(match args.level {
+            Level::Store => DISK_BYTES,
+            Level::Cluster | Level::Nodes => MASTER_DISK_BYTES,
+        }),
         environment: args.environment.clone(),
     };
     Ok((setting, kinds, left_out))
