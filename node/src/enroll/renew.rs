@@ -67,10 +67,11 @@ impl Enrolled {
 
     /// False if the CA changed or the clock stepped meanwhile.
     async fn sleep_undisturbed(&self, time: Duration) -> bool {
+        let mut steps = ClockSteps::new();
         tokio::select! {
             () = tokio::time::sleep(time) => true,
             () = self.ca_changed.notified() => false,
-            () = ClockSteps::new().next() => false,
+            () = steps.next() => false,
         }
     }
 

@@ -197,8 +197,7 @@ async fn start(
     parts: Parts,
     published: watch::Sender<bool>,
 ) -> Result<(Running, JoinSet<()>), OpenError> {
-    let config = &parts.config;
-    let peers = Arc::new(peers(&parts));
+    let (config, peers) = (&parts.config, Arc::new(peers(&parts)));
     let listeners = listen(config, &*parts.network).await?;
     let candidacy = Arc::new(Candidacy::new(parts.log.votes()));
     let network = Network {

@@ -41,6 +41,17 @@ fn superuser() -> Arc<User> {
     })
 }
 
+fn pki(directory: &std::path::Path) -> Pki {
+    let config = PkiConfig {
+        node_name: "master".into(),
+        advertise_address: [127, 0, 0, 1].into(),
+        service_address: [10, 43, 0, 1].into(),
+        cluster_domain: "cluster.local".into(),
+        tls_sans: Vec::new(),
+    };
+    Pki::load_or_create(directory, &config).expect("certificates")
+}
+
 fn options(pki: &Pki, directory: &std::path::Path) -> Options {
     Options {
         cluster_cidrs: vec!["10.42.0.0/16".parse().expect("a block")],
@@ -75,17 +86,7 @@ impl Cluster {
 
     pub async fn start_with(change: impl FnOnce(&mut Options)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        let pki = Pki::load_or_create(
-            directory.path(),
-            &PkiConfig {
-                node_name: "master".into(),
-                advertise_address: [127, 0, 0, 1].into(),
-                service_address: [10, 43, 0, 1].into(),
-                cluster_domain: "cluster.local".into(),
-                tls_sans: Vec::new(),
-            },
-        )
-        .expect("certificates");
+        let pki = pki(directory.path());
         let url = "https://127.0.0.1:6443";
         let parts = SecurityParts::new(
             &pki,
