@@ -10,6 +10,9 @@ echo "==> rustfmt"
 cargo fmt --all --check
 echo "==> clippy"
 cargo clippy --profile quick --workspace --all-targets -- -D warnings
+echo "==> unused dependencies"
+cargo_tool machete
+cargo machete
 echo "==> cargo deny"
 cargo_tool deny
 cargo deny check licenses bans sources
