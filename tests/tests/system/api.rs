@@ -1,0 +1,13 @@
+//! The Kubernetes API as its clients use it.
+
+mod aggregation;
+mod authorization;
+mod basics;
+mod crds;
+mod custom_resources;
+mod input_files;
+mod kube_client;
+mod metadata_owners;
+mod protobuf_client;
+mod scopes;
+mod security;

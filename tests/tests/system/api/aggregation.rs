@@ -1,0 +1,161 @@
+//! An API that another server serves, as kubectl and the controllers see it: that server is a program on a host of its own,
+//! behind a Service without a selector. Needs root.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use tests::{Background, Cluster, Host, Kubectl, Network, Process, contains, eventually};
+
+/// What a busy machine may take for one step.
+const PATIENCE: Duration = Duration::from_secs(60);
+const SERVER: &str = include_str!("aggregation/server.py");
+const CLIENT_CA: &str = "get configmap -n kube-system extension-apiserver-authentication \
+                         -o 'jsonpath={.data.requestheader-client-ca-file}'";
+
+/// Starts the other server with what it needs to know whom to believe; answers the certificate by which it is known.
+fn serve(host: &Host, directory: &Path, client_ca: &str) -> Result<(Process, String)> {
+    let pair = rcgen::generate_simple_self_signed(vec!["things.default.svc".into()])?;
+    let file = |name: &str| directory.join(name);
+    std::fs::write(file("things.crt"), pair.cert.pem())?;
+    std::fs::write(file("things.key"), pair.signing_key.serialize_pem())?;
+    std::fs::write(file("front-proxy-ca.crt"), client_ca)?;
+    let mut command = host.command("python3");
+    command.args(["-c", SERVER]);
+    command.args(["things.crt", "things.key", "front-proxy-ca.crt"].map(file));
+    let process = Process::start(&mut command, &file("things.log"))?;
+    Ok((process, pair.cert.pem()))
+}
+
+fn registration(host: &Host, certificate: &str) -> String {
+    let (address, bundle) = (host.address, STANDARD.encode(certificate));
+    format!(
+        r#"
+apiVersion: v1
+kind: Service
+metadata: {{name: things}}
+spec: {{ports: [{{port: 443}}]}}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {{name: things-1, labels: {{kubernetes.io/service-name: things}}}}
+addressType: IPv4
+ports: [{{name: "", port: 8443}}]
+endpoints: [{{addresses: [{address}]}}]
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {{name: v1.things.io}}
+spec:
+  group: things.io
+  version: v1
+  groupPriorityMinimum: 1000
+  versionPriority: 15
+  caBundle: {bundle}
+  service: {{namespace: default, name: things}}
+"#
+    )
+}
+
+fn thing(name: &str, owner: &str) -> String {
+    format!(
+        "{{apiVersion: things.io/v1, kind: Thing, metadata: {{name: {name}, ownerReferences: [{owner}]}}}}"
+    )
+}
+
+#[test]
+fn another_servers_objects_are_like_any_other() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = cluster.kubectl()?;
+    let network = Network::new()?;
+    let host = network.host(2)?;
+    let client_ca = kubectl.run(CLIENT_CA)?;
+    let (server, certificate) = serve(&host, cluster.data_dir(), &client_ca)?;
+    let said = kubectl.run_with("apply -f -", &registration(&host, &certificate))?;
+    ensure!(!said.contains("no effect"), "{said}");
+    kubectl.run("wait apiservice/v1.things.io --for=condition=Available --timeout=60s")?;
+
+    eventually("discovery has the things", PATIENCE, || {
+        contains(&kubectl.run("api-resources")?, "things.io/v1")
+    })?;
+    let create = "create --validate=false -f -";
+    kubectl.run_with(create, &thing("first", ""))?;
+    contains(&kubectl.run("get things")?, "first")?;
+    contains(
+        &kubectl.run("get thing first -o jsonpath={.madeBy}")?,
+        "kubernetes-admin",
+    )?;
+    let mut watch = Background::start(&mut kubectl.command("get things --watch -o name"))?;
+    watch.says("first", PATIENCE)?;
+    kubectl.run_with(create, &thing("second", ""))?;
+    watch.says("second", PATIENCE)?;
+    contains(&shouted(&kubectl)?, "HELLO")?;
+    // Who has no rights here is not asked about there.
+    let refused = kubectl.fail("get things --as=jane", "")?;
+    contains(&refused, "cannot list resource \"things\"")?;
+
+    controllers_look_after_them(&kubectl, create)?;
+
+    server.kill()?;
+    kubectl.run("wait apiservice/v1.things.io --for=condition=Available=false --timeout=60s")?;
+    contains(
+        &kubectl.run("get apiservice v1.things.io")?,
+        "FailedDiscoveryCheck",
+    )?;
+    let refused = kubectl.fail("get --raw /apis/things.io/v1/things", "")?;
+    contains(&refused, "currently unable to handle the request")?;
+    kubectl.run("get pods")?;
+    Ok(())
+}
+
+/// What the other server answers on a connection that it has taken over.
+fn shouted(kubectl: &Kubectl) -> Result<String> {
+    let mut proxy = Background::start(&mut kubectl.command("proxy --port=0"))?;
+    proxy.says("Starting to serve on ", PATIENCE)?;
+    let said = proxy.so_far().join("\n");
+    let address = said.trim().rsplit(' ').next().unwrap_or_default();
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    let path = "/apis/things.io/v1/namespaces/default/things/first/shout";
+    let asked = "Host: localhost\r\nConnection: Upgrade\r\nUpgrade: shout\r\n\r\n";
+    stream.write_all(format!("GET {path} HTTP/1.1\r\n{asked}").as_bytes())?;
+    // The proxy loses what is said before the other side has agreed.
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte)?;
+        head.extend(byte);
+    }
+    contains(&String::from_utf8_lossy(&head), "101 Switching Protocols")?;
+    stream.write_all(b"hello\n")?;
+    let mut answer = [0; 5];
+    stream.read_exact(&mut answer)?;
+    Ok(String::from_utf8_lossy(&answer).into_owned())
+}
+
+/// What belongs to something goes with it, and what lies in a namespace goes with that.
+fn controllers_look_after_them(kubectl: &Kubectl, create: &str) -> Result<()> {
+    kubectl.run("create configmap owner")?;
+    let uid = kubectl.run("get configmap owner -o jsonpath={.metadata.uid}")?;
+    let owner = format!("{{apiVersion: v1, kind: ConfigMap, name: owner, uid: {uid}}}");
+    kubectl.run_with(create, &thing("owned", &owner))?;
+    kubectl.run("delete configmap owner")?;
+    eventually("the owned thing is gone", PATIENCE, || {
+        let things = kubectl.run("get things -o name")?;
+        ensure!(
+            !things.contains("owned") && things.contains("first"),
+            "{things}"
+        );
+        Ok(())
+    })?;
+    kubectl.run("create namespace passing")?;
+    kubectl.run_with(&format!("{create} -n passing"), &thing("within", ""))?;
+    kubectl.run("delete namespace passing --timeout=60s")?;
+    let things = kubectl.run("get things -A -o name")?;
+    ensure!(!things.contains("within"), "{things}");
+    Ok(())
+}

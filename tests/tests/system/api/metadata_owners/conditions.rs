@@ -1,0 +1,185 @@
+//! Who writes conditions, and who changes them again.
+
+/// Every file that writes conditions, the types that it writes, and when they change.
+pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
+    (
+        "control-plane/api-server/src/aggregation/available.rs",
+        &["Available"],
+        "asked again every 30 s, and whenever the Service changes",
+    ),
+    (
+        "control-plane/api-server/src/conditions.rs",
+        &[],
+        "sets what its callers name",
+    ),
+    (
+        "control-plane/api-server/src/conversion/autoscaling.rs",
+        &[],
+        "translates between two versions",
+    ),
+    (
+        "control-plane/api-server/src/definitions/clean_up.rs",
+        &["Terminating"],
+        "the clean-up, until the definition goes",
+    ),
+    (
+        "control-plane/validation/src/api_service.rs",
+        &["Available"],
+        "local groups are always available; others are asked",
+    ),
+    (
+        "control-plane/validation/src/conditions.rs",
+        &[],
+        "checks what others write",
+    ),
+    (
+        "control-plane/validation/src/pod/create.rs",
+        &["PodScheduled"],
+        "the scheduler, once no gate is left",
+    ),
+    (
+        "control-plane/validation/src/signing_request.rs",
+        &[],
+        "keeps the times of what approvers and signers write",
+    ),
+    (
+        "control-plane/api-server/src/subresources/approval.rs",
+        &[],
+        "a user's decision, for good",
+    ),
+    (
+        "control-plane/api-server/src/subresources/binding.rs",
+        &["PodScheduled"],
+        "a bound pod stays bound",
+    ),
+    (
+        "control-plane/api-server/src/subresources/eviction.rs",
+        &["DisruptionTarget"],
+        "the pod goes",
+    ),
+    (
+        "control-plane/cel/src/admission.rs",
+        &[],
+        "names the fields that expressions may read",
+    ),
+    (
+        "control-plane/client/src/read.rs",
+        &[],
+        "reads what others write",
+    ),
+    (
+        "control-plane/controllers/src/autoscaling/status.rs",
+        &["AbleToScale", "ScalingActive", "ScalingLimited"],
+        "the autoscaler, with every look",
+    ),
+    (
+        "control-plane/controllers/src/certificates/approval.rs",
+        &["Approved", "Denied"],
+        "a decision, for good",
+    ),
+    (
+        "control-plane/controllers/src/certificates/signing.rs",
+        &["Failed"],
+        "a decision, for good",
+    ),
+    (
+        "control-plane/controllers/src/deployment/status.rs",
+        &["Available", "Progressing", "ReplicaFailure"],
+        "written anew with every status",
+    ),
+    (
+        "control-plane/controllers/src/disruption/budget.rs",
+        &["DisruptionAllowed"],
+        "written anew with every status",
+    ),
+    (
+        "control-plane/controllers/src/disruption/stale.rs",
+        &["DisruptionTarget"],
+        "takes the condition back where a pod stayed",
+    ),
+    (
+        "control-plane/controllers/src/job/decision.rs",
+        &["Complete", "Failed", "Suspended"],
+        "a Job ends once; Suspended follows the spec",
+    ),
+    (
+        "control-plane/controllers/src/namespace/conditions.rs",
+        &["NamespaceContentRemaining"],
+        "written anew with every attempt to empty it",
+    ),
+    (
+        "control-plane/controllers/src/node_lifecycle/health.rs",
+        &["Ready"],
+        "the node's agent, when it is back",
+    ),
+    (
+        "control-plane/controllers/src/replicas/kinds.rs",
+        &[],
+        "translates between two kinds",
+    ),
+    (
+        "control-plane/controllers/src/replicas/plan.rs",
+        &["ReplicaFailure"],
+        "taken off when pods can be made again",
+    ),
+    (
+        "control-plane/controllers/src/service_cidr.rs",
+        &["Ready"],
+        "written anew when the range is deleted",
+    ),
+    (
+        "control-plane/controllers/src/taint_eviction.rs",
+        &["DisruptionTarget"],
+        "the pod goes",
+    ),
+    (
+        "control-plane/scheduler/src/preemption/eviction.rs",
+        &["DisruptionTarget"],
+        "the pod goes",
+    ),
+    (
+        "control-plane/controllers/src/volumes/growth.rs",
+        &["ControllerResizeError", "FileSystemResizePending"],
+        "each stage replaces the one before; the last one leaves none",
+    ),
+    (
+        "control-plane/structural/src/status.rs",
+        &[
+            "Established",
+            "KubernetesAPIApprovalPolicyConformant",
+            "NamesAccepted",
+            "NonStructuralSchema",
+        ],
+        "worked out anew with every change of the definition or of another one",
+    ),
+    (
+        "control-plane/scheduler/src/unplaced.rs",
+        &["PodScheduled"],
+        "binding makes it true",
+    ),
+    (
+        "control-plane/src/api_services.rs",
+        &["Available"],
+        "local groups are always available",
+    ),
+    (
+        "node/src/node/status.rs",
+        &["DiskPressure", "MemoryPressure", "PIDPressure", "Ready"],
+        "the agent, with every heartbeat",
+    ),
+    (
+        "node/src/pod/conditions.rs",
+        &["ContainersReady", "Initialized", "Ready"],
+        "the agent, with every status",
+    ),
+    (
+        "node/src/pod/resize.rs",
+        &["PodResizeInProgress", "PodResizePending"],
+        "the agent, with every status",
+    ),
+    (
+        "node/src/volumes/claims/grow.rs",
+        &["FileSystemResizePending", "NodeResizeError", "Resizing"],
+        "the agent, when the file system has grown",
+    ),
+];

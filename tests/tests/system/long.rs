@@ -1,0 +1,6 @@
+//! The parts of `make test-long`, one module each. `make test` leaves them out.
+
+mod cargo_install;
+mod install;
+mod load;
+mod upgrade;

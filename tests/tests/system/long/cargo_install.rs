@@ -1,0 +1,16 @@
+//! The binary that `cargo install` builds runs a cluster.
+
+use anyhow::Result;
+use tests::{Machine, Network, WEB, across_nodes, binary, ready_nodes};
+
+/// `scripts/build-by-cargo-install.sh` builds that binary.
+#[test]
+fn what_cargo_installs_runs_pods() -> Result<()> {
+    let program = binary()?.with_file_name("installed/bin/xebec");
+    let network = Network::new()?;
+    let mut master = Machine::start_program(program, network.host(10)?, "server", "master-1", &[])?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    kubectl.run_with("apply -f -", WEB)?;
+    across_nodes(&kubectl, &["master-1"])
+}

@@ -1,0 +1,185 @@
+//! The packages on fresh machines, by the commands of the README and the manual: install, join, upgrade, go back, remove. Needs root.
+
+mod fresh;
+mod procedures;
+mod rpm;
+mod upgrade;
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use tests::{Network, bare, binary, block, contains, eventually, nothing_left_out};
+
+use crate::packages::Packages;
+use fresh::{Fresh, PATIENCE};
+
+const README: &str = "README.md";
+const INSTALL: &str = "docs/install.md";
+const UPGRADES: &str = "docs/upgrades.md";
+
+/// Follows the pages.
+#[derive(Default)]
+struct Reader {
+    master: String,
+    token: String,
+    run: BTreeSet<String>,
+}
+
+impl Reader {
+    fn lines(&mut self, machine: &Fresh, lines: &[String]) -> Result<String> {
+        self.run.extend(lines.iter().map(|line| bare(line)));
+        let script = lines
+            .join("\n")
+            .replace("MASTER", &self.master)
+            .replace("K10…", self.token.trim());
+        let said = machine.run(&script)?;
+        println!("$ {script}\n{said}");
+        Ok(said)
+    }
+
+    fn follow(&mut self, machine: &Fresh, page: &str, heading: &str) -> Result<String> {
+        self.lines(machine, &block(page, heading, 0)?)
+    }
+
+    /// A block of two lines: one for a master, one for the machine that joins.
+    fn join(&mut self, master: &Fresh, new: &Fresh, number: usize) -> Result<()> {
+        let lines = block(README, "Add machines", number)?;
+        self.token = self.lines(master, &lines[..1])?;
+        self.lines(new, &lines[1..])?;
+        new.run("! grep -r K10 /etc/xebec").map(drop)
+    }
+}
+
+#[test]
+fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let packages = Packages::get(scratch.path())?;
+    let network = Network::new()?;
+    let boot = |last, name| {
+        let machine = Fresh::boot(network.host(last)?, name)?;
+        machine.give(&packages.file("xebec-bundle-*")?)?;
+        let traces = machine.traces()?;
+        machine.run("! command -v cc")?;
+        anyhow::Ok((machine, traces))
+    };
+    let machines = [
+        boot(11, "master-1")?,
+        boot(12, "master-2")?,
+        boot(13, "node-1")?,
+    ];
+    let [first, second, node] = machines.each_ref().map(|(machine, _)| machine);
+    let mut reader = Reader {
+        master: first.host.address.to_string(),
+        ..Reader::default()
+    };
+
+    let begun = Instant::now();
+    contains(&reader.follow(first, README, "Install")?, "Hello")?;
+    println!(
+        "from the bundle to the example's answer: {:.1?}",
+        begun.elapsed()
+    );
+    for machine in [second, node] {
+        reader.lines(machine, &block(README, "Install", 0)?[..1])?;
+        machine.run("! pgrep 'xebec|containerd'")?;
+    }
+    check_names_what_is_wrong(&mut reader, second)?;
+    install_again(&mut reader, first)?;
+    // The node has the archive in place of the package.
+    node.give(&packages.file("*.tar.gz")?)?;
+    node.run("dpkg --purge --force-depends xebec")?;
+    reader.follow(node, INSTALL, "The archive")?;
+    let wrong = format!(
+        "xebec install agent --server https://{}:6443 --token K10{:064}::abcdef.0123456789abcdef",
+        reader.master, 0
+    );
+    contains(&node.fail(&wrong)?, "xebec-agent has ended")?;
+    reader.join(first, node, 0)?;
+    reader.join(first, second, 1)?;
+    eventually("each machine runs its pod", PATIENCE, || {
+        contains(
+            &first.kubectl("get daemonset -o 'jsonpath={..numberReady}'")?,
+            "3",
+        )
+    })?;
+
+    first.give(&packages.file("*.deb")?)?;
+    upgrade::there_and_back(&mut reader, &packages, [first, second, node])?;
+
+    node.run("xebec uninstall --purge")?;
+    rpm::is_installed_upgraded_and_erased(&packages, node)?;
+    node.run("dpkg --purge xebec-example xebec-kubectl")?;
+    contains(
+        &reader.follow(second, README, "Remove")?,
+        "has left its cluster",
+    )?;
+    data_outlive_the_package(&mut reader, first)?;
+    reader.follow(first, README, "Remove")?;
+    for (machine, before) in &machines {
+        let after = machine.traces()?;
+        ensure!(*before == after, "before:\n{before}\nafter:\n{after}");
+    }
+    // `commands.rs` runs what `make up` does, and this test is a part of the other command.
+    reader
+        .run
+        .extend(block(README, "Start", 0)?.iter().map(|line| bare(line)));
+    nothing_left_out(&[README, INSTALL, UPGRADES], &reader.run)
+}
+
+/// The command that it names for a firewall does mend it.
+fn check_names_what_is_wrong(reader: &mut Reader, machine: &Fresh) -> Result<()> {
+    contains(
+        &machine.fail("xebec install server --https-port 22")?,
+        "add --https-port PORT",
+    )?;
+    contains(
+        &machine.fail("xebec check agent --server https://127.0.0.1:1")?,
+        "cannot reach",
+    )?;
+    machine.run("test ! -e /etc/xebec; mv /usr/sbin/runc .")?;
+    contains(&machine.fail("xebec check")?, "fix: apt-get install runc")?;
+    machine.run("mv runc /usr/sbin; nft 'add table inet own; add chain inet own on { type filter hook forward priority 0; policy drop; }'")?;
+    let said = machine.fail("xebec check")?;
+    contains(&said, "drops forwarded packets")?;
+    machine.run(
+        said.lines()
+            .find_map(|line| line.trim().strip_prefix("fix: "))
+            .context("no fix")?,
+    )?;
+    contains(
+        &reader.follow(machine, INSTALL, "Check a machine")?,
+        "ok       firewall",
+    )?;
+    machine.run("nft delete table inet own")?;
+    machine.give(&binary()?.with_file_name("libclock_offset.so"))?;
+    // 2^40 nanoseconds.
+    machine.run(r"printf '\0\0\0\0\0\1\0\0' >offset")?;
+    let late = format!(
+        "CLOCK_OFFSET_FILE=/root/offset LD_PRELOAD=/root/libclock_offset.so xebec check agent --server https://{}:6443",
+        reader.master
+    );
+    contains(&machine.fail(&late)?, "the clocks of this machine and")
+}
+
+fn install_again(reader: &mut Reader, master: &Fresh) -> Result<()> {
+    let before = master.invocation()?;
+    reader.follow(master, INSTALL, "Change the configuration")?;
+    let changed = master.invocation()?;
+    master.run("echo '# a remark' >>/etc/xebec/server.yaml")?;
+    reader.follow(master, INSTALL, "Change the configuration")?;
+    ensure!(before != changed && changed == master.invocation()?);
+    let said = master.fail("xebec install server --cluster-domain other.example")?;
+    contains(&said, "--cluster-domain: the cluster has")?;
+    contains(&said, "The previous configuration is back")?;
+    master.run("grep 'a remark' /etc/xebec/server.yaml && xebec install server")?;
+    contains(&master.fail("xebec halt --purge")?, "stop it first")
+}
+
+fn data_outlive_the_package(reader: &mut Reader, master: &Fresh) -> Result<()> {
+    master.kubectl("create configmap kept")?;
+    master.run("xebec uninstall; apt-get remove --yes xebec; ! pgrep 'xebec|containerd|httpd'")?;
+    reader.follow(master, INSTALL, "The deb and the rpm")?;
+    master.run("xebec-bundle/install; xebec install server")?;
+    master.kubectl("get configmap kept").map(drop)
+}

@@ -1,0 +1,8 @@
+//! Tests that judge timings under load. Each runs alone.
+
+mod autoscaling;
+mod check_perf;
+mod limits;
+mod rollout;
+mod slow_disk;
+mod store_limits;

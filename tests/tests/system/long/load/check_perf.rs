@@ -1,0 +1,52 @@
+//! `etcdctl check perf` against `xebec store`.
+
+use anyhow::{Result, ensure};
+use tests::{Etcdctl, Program, StoreCluster, StoreProcess};
+
+use crate::store::etcdctl_load::failed_lines;
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// etcd's own small load, 150 puts per second for a minute: which of its lines say that it failed.
+fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
+    let arguments = "--command-timeout=20s check perf --load=s --auto-compact --auto-defrag";
+    let output = ctl.run(arguments, "")?;
+    let said = output.stdout + &output.stderr;
+    println!("{said}");
+    let failed = failed_lines(&said)?;
+    let expected = failed.is_empty();
+    ensure!(output.success == expected, "it ended otherwise: {said}");
+    Ok(failed)
+}
+
+/// Every line must say PASS. The slowest request and the deviation are a matter of the machine's disk, too: where one of them
+/// fails, etcd 3.5 must fail on the same machine right afterwards.
+fn passes(ctl: &Etcdctl, etcd: impl FnOnce() -> Result<Vec<String>>) -> Result<()> {
+    let failed = failures(ctl)?;
+    let is_of_disk = |line: &String| !line.contains("Throughput");
+    ensure!(failed.iter().all(is_of_disk), "{failed:?}");
+    if !failed.is_empty() {
+        let of_etcd = etcd()?;
+        ensure!(!of_etcd.is_empty(), "etcd passes, this fails: {failed:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn check_perf() -> Result<()> {
+    let store = StoreProcess::start(Program::Xebec, &[])?;
+    passes(&Etcdctl::all(&store)?[1], || {
+        let etcd = StoreProcess::start(Program::Etcd35, &[])?;
+        failures(&Etcdctl::all(&etcd)?[1])
+    })
+}
+
+#[test]
+fn check_perf_of_three_members() -> Result<()> {
+    let cluster = StoreCluster::found(&[])?;
+    passes(&cluster.ctls(&ALL)?[1], || {
+        let etcd = StoreCluster::found_of(Program::Etcd35, &[])?;
+        failures(&etcd.ctls(&ALL)?[1])
+    })?;
+    cluster.check_hashes(&ALL)
+}

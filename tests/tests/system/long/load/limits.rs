@@ -1,0 +1,108 @@
+//! Nobody's request takes the server down or holds up the others: every kind of small request that could become large work,
+//! against one server, with a clock and an eye on its memory.
+
+mod client;
+mod judge;
+mod kinds;
+mod store;
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use client::Client;
+use http::Method;
+use judge::{Memory, Neighbour, limit};
+use kinds::{KINDS, Kind};
+use tests::{Cluster, eventually_async};
+use tokio::time::timeout;
+
+/// How long the neighbour is watched without load.
+const UNLOADED: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_request_takes_the_server_down_or_holds_up_others() -> Result<()> {
+    let mut server = Server::start().await?;
+    let neighbour = Neighbour::start(server.client.clone());
+    tokio::time::sleep(UNLOADED).await;
+    let allowed = limit(neighbour.waited()?);
+    let mut table = String::new();
+    let mut failed = 0;
+    for kind in KINDS {
+        let verdict = match judge(kind, &server, allowed).await {
+            Ok(verdict) => verdict,
+            Err(error) => {
+                // What it left behind is not the next one's fault.
+                failed += 1;
+                server = Server::start().await?;
+                format!("FAILED: {error:#}")
+            }
+        };
+        writeln!(table, "{:50} {verdict}", kind.name)?;
+        eprintln!("{:50} {verdict}", kind.name);
+    }
+    ensure!(
+        failed == 0,
+        "{failed} failed; others may wait {allowed:?}\n{table}"
+    );
+    Ok(())
+}
+
+/// Who only holds connections takes no file from the store, which could not go on without.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_leave_files_to_the_store() -> Result<()> {
+    const FILES: u32 = 1024;
+    let cluster = Cluster::with_open_files(FILES)?;
+    let client = Client::of(&cluster).await?;
+    let neighbour = Neighbour::start(client.clone());
+    // Those for whom there is no place wait before the door.
+    let connections = (0..FILES + 100).map(|_| timeout(UNLOADED, client.connect("http/1.1")));
+    let idle = futures::future::join_all(connections).await;
+    let open = idle.iter().filter(|one| matches!(one, Ok(Ok(_)))).count();
+    ensure!(open > 500, "{open} connections");
+    tokio::time::sleep(UNLOADED).await;
+    neighbour.waited().context("the neighbour goes on")?;
+    drop(idle);
+    eventually_async("there is place again", PATIENCE, || async {
+        let answer = client.call(Method::GET, "/readyz", &[], "").await?;
+        ensure!(answer.status == 200);
+        Ok(())
+    })
+    .await
+}
+
+/// One with something to ask for.
+struct Server {
+    client: Client,
+    pid: u32,
+    _cluster: Cluster,
+}
+
+impl Server {
+    async fn start() -> Result<Self> {
+        let cluster = Cluster::control_plane()?;
+        let client = Client::of(&cluster).await?;
+        kinds::prepare(&client).await?;
+        Ok(Self {
+            client,
+            pid: cluster.pid().context("it runs")?,
+            _cluster: cluster,
+        })
+    }
+}
+
+async fn judge(kind: &Kind, server: &Server, allowed: Duration) -> Result<String> {
+    let memory = Memory::watch(server.pid)?;
+    let neighbour = Neighbour::start(server.client.clone());
+    let outcome = (kind.ask)(&server.client).await;
+    let (waited, added) = (neighbour.waited(), memory.added());
+    // A server that has ended explains all the rest.
+    let added = added?;
+    outcome?;
+    let waited = waited?;
+    ensure!(waited <= allowed, "others waited {waited:?}");
+    ensure!(added <= kind.megabytes, "it took {added} MB");
+    memory.is_given_back()?;
+    Ok(format!("others waited {waited:?}, it took {added} MB"))
+}

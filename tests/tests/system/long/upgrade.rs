@@ -1,0 +1,27 @@
+//! A rolling upgrade from the last release and its rollback, under load.
+
+use anyhow::{Result, ensure};
+use tests::{binary, contains, released};
+
+use crate::chaos::run_chaos;
+
+/// Without the released binary this version changes to itself. How long clients wait is judged by the long form.
+#[test]
+fn masters_and_nodes_are_upgraded_and_taken_back_under_load() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let older = released(&directory)?.map_or_else(binary, Ok)?;
+    let said = run_chaos(
+        "run",
+        &[
+            "--level=cluster",
+            "--minutes=0",
+            "--seed=1",
+            "--rate=40",
+            "--leader-change-seconds=15",
+            &format!("--program={}", older.display()),
+            &format!("--upgrade-to={}", binary()?.display()),
+        ],
+    )?;
+    ensure!(said.matches("way back of").count() == 5 && said.matches("kill leader").count() == 2);
+    contains(&said, "containers     holds")
+}

@@ -1,0 +1,14 @@
+//! The whole-system tests: the real binary and real clients, by subject.
+
+mod api;
+mod chaos;
+mod long;
+mod manual;
+mod masters;
+mod node;
+mod packages;
+mod recovery;
+mod software;
+mod store;
+mod upgrade;
+mod volumes;

@@ -1,0 +1,128 @@
+//! The packages of the binary under test, or those of `make package` in the folder that `XEBEC_PACKAGES` names.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::{Process, binary, contains, eventually, free_port, kubectls, repository, run};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+
+pub struct Packages(PathBuf);
+
+impl Packages {
+    pub fn get(scratch: &Path) -> Result<Self> {
+        if let Some(folder) = std::env::var_os("XEBEC_PACKAGES") {
+            return Ok(Self(folder.into()));
+        }
+        let (stripped, out) = (scratch.join("stripped"), scratch.join("dist"));
+        run(
+            Command::new("strip")
+                .arg(binary()?)
+                .arg("-o")
+                .arg(&stripped),
+            "",
+        )?
+        .ok()?;
+        let mut command = Command::new(repository().join("packaging/package.sh"));
+        command
+            .env("BINARY", stripped)
+            .env("OUT", &out)
+            .env("LEVEL", "1");
+        command.env("KUBECTL", kubectls().pop().context("no kubectl")?);
+        run(&mut command, "")?.ok()?;
+        Ok(Self(out))
+    }
+
+    fn shell(&self, script: &str) -> Result<String> {
+        run(
+            Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(&self.0),
+            "",
+        )?
+        .ok()
+    }
+
+    /// The one that a pattern of the shell matches.
+    pub fn file(&self, pattern: &str) -> Result<PathBuf> {
+        Ok(self.0.join(self.shell(&format!("ls {pattern}"))?.trim()))
+    }
+
+    fn are_whole(&self) -> Result<()> {
+        self.shell("sha256sum --check SHA256SUMS")?;
+        for list in [
+            "tar -tf *.tar.gz",
+            "dpkg-deb --contents *.deb",
+            "rpm --query --list --package *.rpm",
+        ] {
+            let files = self.shell(list)?;
+            for file in [
+                "bin/xebec",
+                "xebec-agent.service",
+                "man1/xebec-upgrade.1.gz",
+                "completions/xebec",
+                "hello.yaml",
+            ] {
+                contains(&files, file)?;
+            }
+        }
+        let sbom: Value = serde_json::from_str(&self.shell("cat *.cdx.json")?)?;
+        let has = |name| {
+            sbom["components"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|part| part["name"] == name)
+        };
+        ensure!(has("openraft") && has("librocksdb-sys") && !has("proptest"));
+        Ok(())
+    }
+}
+
+/// The short form of packaging, for the gate. The installer downloads from loopback; the package manager only notes what it is given.
+#[test]
+fn packages_are_whole_and_the_installer_takes_no_other() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let packages = Packages::get(scratch.path())?;
+    packages.are_whole()?;
+
+    let served = scratch.path().join("served");
+    std::fs::create_dir(&served)?;
+    packages.shell(&format!("cp SHA256SUMS *.deb {}", served.display()))?;
+    let port = free_port()?;
+    let mut server = Command::new("busybox");
+    server.args(["httpd", "-f", "-p", &format!("127.0.0.1:{port}"), "-h"]);
+    let _server = Process::start(server.arg(&served), &scratch.path().join("log"))?;
+    eventually("the folder is served", WAIT_TIMEOUT, || {
+        Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)
+    })?;
+    let install = || {
+        let script = r#"
+            mkdir -p bin
+            for name in apt-get xebec; do printf '#!/bin/sh\necho %s "$@"\n' $name >bin/$name; chmod +x bin/$name; done
+            PATH=$PWD/bin:$PATH no_proxy=127.0.0.1 sh -s - server --tls-san example <"$1""#;
+        let mut command = Command::new("sh");
+        command
+            .args(["-ec", script, "sh"])
+            .current_dir(scratch.path());
+        command.arg(repository().join("packaging/install.sh"));
+        run(
+            command.env("XEBEC_URL", format!("http://127.0.0.1:{port}")),
+            "",
+        )
+    };
+    let said = install()?.ok()?;
+    contains(
+        &said,
+        "apt-get install --yes --no-install-recommends ./xebec_",
+    )?;
+    contains(&said, "xebec install server --tls-san example")?;
+
+    Packages(served).shell("echo >>$(ls *.deb)")?;
+    let refused = install()?;
+    ensure!(!refused.success && !refused.stdout.contains("apt-get"));
+    contains(&refused.stderr, "does not match its checksum")
+}

@@ -1,0 +1,68 @@
+//! PostgreSQL under Patroni, whose store is the Kubernetes API.
+
+use anyhow::{Result, ensure};
+use tests::{Kubectl, eventually, python_clients};
+
+use super::{PATIENCE, programs};
+
+const PATRONI: &str = include_str!("patroni.yaml");
+
+/// What PostgreSQL answers to the statement, asked by its Service from one of its pods.
+fn ask(kubectl: &Kubectl, pod: &str, statement: &str) -> Result<String> {
+    let psql = format!("{}/bin/psql", programs()?.1);
+    let connection = "host=sql user=postgres password=helm dbname=postgres connect_timeout=5";
+    let answer = kubectl.run(&format!(
+        "exec {pod} -- {psql} -Atq '{connection}' -c '{statement}'"
+    ))?;
+    Ok(answer.trim().to_owned())
+}
+
+/// The pod that leads, as Patroni labels it.
+fn leader(kubectl: &Kubectl) -> Result<String> {
+    let leading = "get pods -l cluster-name=sql,role=primary -o jsonpath={.items[*].metadata.name}";
+    let name = kubectl.run(leading)?;
+    ensure!(name == "sql-0" || name == "sql-1", "{name:?} leads");
+    Ok(name)
+}
+
+fn streaming(kubectl: &Kubectl) -> Result<String> {
+    eventually("the other one follows", PATIENCE, || {
+        let leader = leader(kubectl)?;
+        let followers = "select count(*) from pg_stat_replication where state = $$streaming$$";
+        ensure!(ask(kubectl, &leader, followers)? == "1");
+        Ok(leader)
+    })
+}
+
+pub fn works(kubectl: &Kubectl) -> Result<()> {
+    let (python, others) = programs()?;
+    let config = PATRONI
+        .replace("$PYTHON", &python)
+        .replace("$POSTGRESQL", &others)
+        .replace(
+            "$PACKAGES",
+            &python_clients("patroni")?.display().to_string(),
+        );
+    kubectl.run_with("apply -f -", &config)?;
+    let leader = streaming(kubectl)?;
+    ask(kubectl, &leader, "create table log (line text)")?;
+    ask(kubectl, &leader, "insert into log values ($$cast off$$)").map(drop)
+}
+
+/// A lost master of Kubernetes costs no leadership; a lost leader of PostgreSQL hands it over with all data.
+pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
+    let first = streaming(kubectl)?;
+    ask(kubectl, &first, "insert into log values ($$at sea$$)")?;
+    let timeline = "select timeline_id from pg_control_checkpoint()";
+    ensure!(ask(kubectl, &first, timeline)? == "1", "it was handed over");
+    kubectl.run(&format!("delete pod {first} --timeout=60s"))?;
+    let second = eventually("the other one leads", PATIENCE, || {
+        let leader = leader(kubectl)?;
+        ensure!(leader != first);
+        ask(kubectl, &leader, "insert into log values ($$ashore$$)")?;
+        Ok(leader)
+    })?;
+    let lines = ask(kubectl, &second, "select string_agg(line, $$, $$) from log")?;
+    ensure!(lines == "cast off, at sea, ashore", "{lines}");
+    Ok(())
+}

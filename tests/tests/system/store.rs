@@ -1,0 +1,14 @@
+//! `xebec store` as clients and tools of etcd use it.
+
+mod backup;
+mod basics;
+mod clients;
+mod cluster;
+mod disasters;
+mod etcd_compare;
+mod etcdctl;
+mod etcdctl_cluster;
+pub mod etcdctl_load;
+mod etcdctl_members;
+mod flags;
+mod metrics;

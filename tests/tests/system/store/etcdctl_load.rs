@@ -1,0 +1,129 @@
+//! What etcdctl 3.4 and 3.5 say of `xebec store` under load: `check perf`, `check datascale`, and the alarm of a store that has
+//! no room left.
+
+use anyhow::{Context, Result, ensure};
+use tests::{Etcdctl, Program, StoreProcess, contains};
+
+/// What `check perf` judges.
+const MEASURES: [&str; 3] = ["Throughput", "Slowest request", "Stddev"];
+
+/// A measure fails where its line lacks PASS: etcdctl writes FAIL before some of them only. A request that failed is an error.
+pub fn failed_lines(said: &str) -> Result<Vec<String>> {
+    ensure!(!said.contains("too many errors"), "{said}");
+    let mut failed = Vec::new();
+    for measure in MEASURES {
+        let line = said.lines().find(|line| line.contains(measure));
+        let line = line.with_context(|| format!("nothing is said of {measure}: {said}"))?;
+        if !line.contains("PASS") {
+            failed.push(line.to_owned());
+        }
+    }
+    Ok(failed)
+}
+
+#[test]
+fn each_measure_that_fails_is_found() -> Result<()> {
+    let lines = [
+        (
+            "PASS: Throughput is 150 writes/s",
+            "FAIL: Throughput too low: 90 writes/s",
+        ),
+        (
+            "PASS: Slowest request took 0.01s",
+            "Slowest request took too long: 0.55s",
+        ),
+        ("PASS: Stddev is 0.002s", "Stddev too high: 0.2s"),
+    ];
+    let good = lines.map(|(good, _)| good).join("\n");
+    ensure!(failed_lines(&good)?.is_empty());
+    ensure!(failed_lines(&format!("FAIL: too many errors\n{good}")).is_err());
+    for (passed, failed) in lines {
+        ensure!(failed_lines(&good.replace(passed, failed))? == [failed]);
+        ensure!(failed_lines(&good.replace(passed, "")).is_err());
+    }
+    Ok(())
+}
+
+/// Ten thousand keys; the memory that they take is read from the metrics.
+#[test]
+fn check_datascale() -> Result<()> {
+    for number in 0..2 {
+        let store = StoreProcess::start(Program::Xebec, &[])?;
+        let ctl = &Etcdctl::all(&store)?[number];
+        let output = ctl.run("check datascale --load=s --auto-compact --auto-defrag", "")?;
+        let said = output.stdout + &output.stderr;
+        println!("{said}");
+        ensure!(output.success, "{said}");
+        contains(&said, "PASS: Approximate system memory used")?;
+        ensure!(!said.contains("FAIL"), "{said}");
+        let left = ctl.ok("get --prefix --keys-only /etcdctl-check-datascale/")?;
+        ensure!(left.is_empty(), "what was written is left: {left}");
+    }
+    Ok(())
+}
+
+/// Text that does not compress.
+fn noise(seed: u64, bytes: usize) -> String {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut letter = || {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        char::from(b'0' + (state % 64) as u8)
+    };
+    (0..bytes).map(|_| letter()).collect()
+}
+
+/// A quota is used up, the alarm is listed, room is made as etcd's documentation says, the alarm is taken back.
+#[test]
+fn the_alarm_of_a_full_store() -> Result<()> {
+    const FULL: &str = "database space exceeded";
+    for number in 0..2 {
+        let store = StoreProcess::start(Program::Xebec, &["--quota-backend-bytes=16777216"])?;
+        let ctl = &Etcdctl::all(&store)?[number];
+        ctl.check("alarm list", "", "")?;
+        let mut refused = None;
+        for put in 0..40 {
+            let output = ctl.run(&format!("put k{put}"), &noise(put + 1, 1_000_000))?;
+            if !output.success {
+                refused = Some(output.stderr);
+                break;
+            }
+        }
+        contains(&refused.context("the quota is not kept")?, FULL)?;
+        let member = ctl.ok("member list -w fields")?;
+        let id = member
+            .lines()
+            .find_map(|line| line.strip_prefix("\"ID\" : "));
+        let alarm = format!("memberID:{} alarm:NOSPACE", id.context("an id")?.trim());
+        let listed = ctl.ok("alarm list")?;
+        ensure!(listed.trim() == alarm, "{listed:?}, not {alarm:?}");
+        // 3.4 asks for no alarms.
+        if number == 1 {
+            let health = ctl.run("endpoint health", "")?;
+            ensure!(!health.success, "it says that it is healthy");
+            contains(&(health.stdout + &health.stderr), "NOSPACE")?;
+        }
+        contains(&ctl.ok("endpoint status")?, &alarm)?;
+        ctl.ok("get k0 --keys-only")?;
+        ctl.ok("del --prefix k")?;
+        let status = ctl.ok("endpoint status -w fields")?;
+        let revision = status
+            .lines()
+            .find_map(|line| line.strip_prefix("\"Revision\" : "));
+        let revision = revision.context("a revision")?.trim();
+        ctl.ok(&format!("compaction --physical {revision}"))?;
+        ctl.ok("defrag")?;
+        ctl.fail("put k 1", FULL)?;
+        let disarmed = ctl.ok("alarm disarm")?;
+        ensure!(disarmed.trim() == alarm, "{disarmed:?}, not {alarm:?}");
+        ctl.check("alarm list", "", "")?;
+        ctl.check("put k 1", "", "OK\n")?;
+        contains(
+            &ctl.run("endpoint health", "")
+                .map(|said| said.stdout + &said.stderr)?,
+            "is healthy",
+        )?;
+    }
+    Ok(())
+}

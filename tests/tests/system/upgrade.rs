@@ -1,0 +1,5 @@
+//! Data, nodes and masters of released versions.
+
+mod data;
+mod nodes;
+mod versions;

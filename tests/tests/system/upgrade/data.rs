@@ -1,0 +1,155 @@
+//! What released versions stored opens whole, and what hung there goes on.
+//!
+//! A folder for each release: the data directory of a master without a node, and all objects that it held as `kubectl` showed
+//! them then; snapshots; the data directory of `xebec store`, and its keys.
+
+mod store;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::{Cluster, Kubectl, contains, eventually, repository};
+
+/// What two busy cores may take for anything in here.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Kinds whose objects the server itself writes anew at each start.
+const ITS_OWN: [&str; 5] = [
+    "APIService",
+    "ClusterRole",
+    "ClusterRoleBinding",
+    "Role",
+    "RoleBinding",
+];
+
+fn file(name: &str) -> PathBuf {
+    repository()
+        .join("tests/tests/system/upgrade/data")
+        .join(name)
+}
+
+fn unpacked(name: &str) -> Result<Vec<u8>> {
+    let output = Command::new("xz").arg("-dc").arg(file(name)).output()?;
+    ensure!(output.status.success(), "{name} cannot be unpacked");
+    Ok(output.stdout)
+}
+
+#[test]
+fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
+    let cluster = Cluster::from_archive(&file("3386ab4/server-data.tar.xz"))?;
+    let kubectl = cluster.kubectl()?;
+    everything_is_there(&kubectl, "3386ab4")?;
+    a_definition_comes_alive(&kubectl)?;
+    what_hung_goes_on(&kubectl)
+}
+
+#[test]
+fn a_master_of_0_2_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
+    let opened = Cluster::from_archive(&file("e5104f9/server-data.tar.xz"))?;
+    let token = std::fs::read_to_string(opened.data_dir().join("server/token"))?;
+    let snapshot = tempfile::NamedTempFile::new()?;
+    std::fs::write(&snapshot, unpacked("e5104f9/server.snapshot.xz")?)?;
+    let restored = Cluster::from_snapshot(snapshot.path(), token.trim())?;
+    for cluster in [opened, restored] {
+        let kubectl = cluster.kubectl()?;
+        everything_is_there(&kubectl, "e5104f9")?;
+        kubectl.run("delete boats.harbour.example --all -n harbour --timeout=60s")?;
+    }
+    Ok(())
+}
+
+/// Objects keep their identity, and what users wrote into them.
+fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
+    let objects = unpacked(&format!("{release}/objects.json.xz"))?;
+    let before: Vec<Value> = serde_json::from_slice(&objects)?;
+    ensure!(before.len() > 200, "{} objects", before.len());
+    let mut by_kind: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
+    for object in &before {
+        let (group, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
+        let group = group
+            .context("apiVersion")?
+            .rsplit_once('/')
+            .map_or("", |(group, _)| group);
+        let name = format!("{}.{group}", kind.context("kind")?);
+        by_kind
+            .entry(name.trim_end_matches('.').to_owned())
+            .or_default()
+            .push(object);
+    }
+    for (kind, objects) in by_kind {
+        let list: Value = serde_json::from_str(&kubectl.run(&format!("get {kind} -A -o json"))?)?;
+        let items = list["items"].as_array().context("items")?;
+        for old in objects {
+            let uid = &old["metadata"]["uid"];
+            let name = format!(
+                "{kind} {} {}",
+                old["metadata"]["namespace"], old["metadata"]["name"]
+            );
+            let new = items.iter().find(|item| item["metadata"]["uid"] == *uid);
+            let new = new.with_context(|| format!("{name} is gone"))?;
+            if ITS_OWN.iter().any(|own| kind.starts_with(own)) {
+                continue;
+            }
+            for field in ["spec", "data", "type", "value", "revision", "subsets"] {
+                let mut was = old[field].clone();
+                if let Some(spec) = was.as_object_mut().filter(|_| kind == "Node") {
+                    // Whether the node lives is judged anew.
+                    spec.remove("taints");
+                }
+                ensure!(
+                    was.is_null() || kept(&was, &new[field]),
+                    "{name}: {field} was {}, is {}",
+                    old[field],
+                    new[field]
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether all that was there is there still; the server may have added to it.
+fn kept(old: &Value, new: &Value) -> bool {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => old
+            .iter()
+            .all(|(name, old)| new.get(name).is_some_and(|new| kept(old, new))),
+        (Value::Array(old), Value::Array(new)) => {
+            old.len() <= new.len() && old.iter().zip(new).all(|(old, new)| kept(old, new))
+        }
+        _ => old == new,
+    }
+}
+
+/// That version stored definitions of custom resources, and did nothing with them.
+fn a_definition_comes_alive(kubectl: &Kubectl) -> Result<()> {
+    kubectl.run("wait crd/widgets.example.com --for=condition=Established --timeout=60s")?;
+    let widget = r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}}"#;
+    kubectl.run_with("create -n default -f -", widget)?;
+    let size = kubectl.run("get widget a -n default -o jsonpath={.spec.size}")?;
+    ensure!(size == "3", "{size}");
+    Ok(())
+}
+
+/// What that version never ended or filled.
+fn what_hung_goes_on(kubectl: &Kubectl) -> Result<()> {
+    eventually("the token Secret is filled", PATIENCE, || {
+        let token = kubectl.run("get secret lasting-token -n shop -o jsonpath={.data.token}")?;
+        ensure!(!token.is_empty(), "no token yet");
+        Ok(())
+    })?;
+    kubectl.run("delete pvc disk -n shop --timeout=60s")?;
+    kubectl.run("create quota two -n shop --hard=pods=2")?;
+    kubectl.run("scale deployment web -n shop --replicas=1")?;
+    eventually("the Deployment is scaled", PATIENCE, || {
+        let pods = kubectl.run("get pods -n shop -l app=web --no-headers")?;
+        let running = pods.lines().filter(|line| !line.contains("Terminating"));
+        ensure!(running.count() == 1, "{pods}");
+        Ok(())
+    })?;
+    let said = kubectl.run("delete namespace shop --timeout=60s")?;
+    contains(&said, "deleted")
+}

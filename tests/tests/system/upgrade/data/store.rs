@@ -1,0 +1,53 @@
+//! The data directory and the snapshots of `xebec store` 0.1.0.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use tests::{Etcdctl, Process, binary, eventually, free_port, run};
+
+use super::{PATIENCE, file, unpacked};
+
+#[test]
+fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let mut unpack = Command::new("tar");
+    unpack.arg("xJf").arg(file("3386ab4/store-data.tar.xz"));
+    run(unpack.arg("-C").arg(directory.path()), "")?.ok()?;
+    has_all_keys(&directory.path().join("store"))?;
+    for name in ["store.snapshot", "store-etcdctl.snapshot"] {
+        let snapshot = directory.path().join(name);
+        std::fs::write(&snapshot, unpacked(&format!("3386ab4/{name}.xz"))?)?;
+        let data = snapshot.with_extension("data");
+        let mut restore = Command::new(binary()?);
+        restore.args(["snapshot", "restore"]).arg(&snapshot);
+        run(restore.arg("--data-dir").arg(&data), "")?.ok()?;
+        has_all_keys(&data)?;
+    }
+    Ok(())
+}
+
+fn has_all_keys(data: &Path) -> Result<()> {
+    let url = format!("http://127.0.0.1:{}", free_port()?);
+    let mut command = Command::new(binary()?);
+    command.args(["store", "--name=a", "--data-dir"]).arg(data);
+    command.args([
+        format!("--listen-client-urls={url}"),
+        format!("--advertise-client-urls={url}"),
+        format!("--listen-peer-urls=http://127.0.0.1:{}", free_port()?),
+    ]);
+    let _store = Process::start(&mut command, &data.with_extension("log"))?;
+    let etcdctl = Etcdctl::at_each(&url)?.swap_remove(0);
+    let found = eventually("the store serves", PATIENCE, || {
+        run(etcdctl.command("get --prefix -w json").arg(""), "")?.ok()
+    })?;
+    let found: Value = serde_json::from_str(&found)?;
+    let before: Value = serde_json::from_slice(&unpacked("3386ab4/store-keys.json.xz")?)?;
+    ensure!(
+        before["kvs"].is_array() && found["kvs"] == before["kvs"],
+        "{}: {found}",
+        data.display()
+    );
+    etcdctl.ok("put after 1").map(drop)
+}
