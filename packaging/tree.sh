@@ -1,4 +1,4 @@
-# A step of package.sh: the files as they lie below /usr/local, the archive of them, and `root`: the same as packages install them.
+# A step of package.sh: the files as they are below /usr/local, the archive of them, and `root`: the same as packages install them.
 tree=$work/$name
 xebec() { "${runner[@]}" "$BINARY" "$@"; }
 put() { install -D -m 644 /dev/stdin "$tree/$1"; }

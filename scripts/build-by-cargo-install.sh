@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Xebec as a user does with cargo, for the test that runs pods with it: from a repository of this clone's files. Nothing is optimised.
-# Afterwards the repository is gone and the build lies under another name: the program finds neither, and the next run reuses the dependencies.
+# Afterwards the repository is gone and the build is under another name: the program finds neither, and the next run reuses the dependencies.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")

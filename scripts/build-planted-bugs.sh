@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a store with bugs planted on purpose, of which its environment chooses one. It lies beside the binary, and serves
+# Builds a store with bugs planted on purpose, of which its environment chooses one. It is beside the binary, and serves
 # nobody but the test of chaos' checkers.
 set -euo pipefail
 cd "$(dirname "$0")/.."

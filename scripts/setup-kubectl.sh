@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs kubectl if the machine has none that suits: from the distribution, conda-forge or Kubernetes' own download, whichever answers.
+# Installs kubectl if the machine has none that suits: from the distribution, conda-forge or Kubernetes' own download, whichever is reachable.
 set -euo pipefail
 . "$(dirname "$0")/tools.sh"
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# test-long.sh [PART]...: the tests that take long or judge time. Without names, all of them. Needs root.
+# test-long.sh [PART]...: the tests that take long or assert timings. Without names, all of them. Needs root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh

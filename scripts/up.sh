@@ -27,11 +27,11 @@ as_caller() { setpriv --reuid "$CALLER" --regid "$(id -g "$CALLER")" --clear-gro
 as_caller sh -c 'umask 077 && mkdir -p "$1" && cat >"$1/xebec"' sh "$KUBE_DIR" <"$KUBECONFIG_FILE"
 [ -e "$KUBE_DIR/config" ] || as_caller ln -sf xebec "$KUBE_DIR/config"
 
-printf '\nXebec is up, and the example answers at %s\n\n' "$EXAMPLE_URL"
+printf '\nXebec is up, and the example is at %s\n\n' "$EXAMPLE_URL"
 [ "$KUBE_DIR/config" -ef "$KUBE_DIR/xebec" ] || echo "  export KUBECONFIG=$KUBE_DIR/xebec"
 cat <<EOF
   kubectl get nodes,pods
   sudo make down          # stops the server
   sudo make clean-data    # removes its containers, network and data
 EOF
-[ "${PROFILE:-}" != quick ] || printf '\n%s\n' "This build is hardly optimised. To judge speed: make down && make up PROFILE=release"
+[ "${PROFILE:-}" != quick ] || printf '\n%s\n' "This build is hardly optimised. To measure speed: make down && make up PROFILE=release"
