@@ -6,7 +6,6 @@
 mod fit;
 mod platform;
 mod pressure;
-mod selectors;
 mod sysctls;
 #[cfg(test)]
 mod tests;
@@ -17,7 +16,6 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::abilities::Abilities;
-pub(crate) use selectors::node_matches;
 pub use sysctls::UnsafeSysctls;
 pub(crate) use sysctls::{Allowlist, normal_name};
 

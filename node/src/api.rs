@@ -3,7 +3,6 @@
 //! It is here so that losing a master is a reconnect and not an error of everything that talks to it. It must not know what
 //! is asked. The list of servers lives in the connector: a connection that dies is opened again at the next server.
 
-mod backoff;
 mod connector;
 mod servers;
 
@@ -20,7 +19,6 @@ use crate::error::AgentError;
 use crate::metrics::Timed;
 use connector::Connector;
 
-pub(crate) use backoff::WatchBackoff;
 pub(crate) use servers::Servers;
 
 /// A silent connection is probed this often, so that a dead master is noticed.

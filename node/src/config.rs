@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use health::Health;
+use node_network::ProxyMode;
 
 use crate::admission::UnsafeSysctls;
 use crate::node::EvictionHard;
@@ -57,16 +58,6 @@ pub struct Identity {
     pub cert: Pem,
     /// Private key (PKCS#8, PKCS#1 or SEC1).
     pub key: Pem,
-}
-
-/// How Service rules reach the kernel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ProxyMode {
-    /// One `nft` transaction.
-    #[default]
-    Nftables,
-    /// One `iptables-restore`.
-    Iptables,
 }
 
 /// A taint that the node registers with.

@@ -53,12 +53,33 @@ pub(crate) fn termination_message_path(container: &Container) -> &str {
         .unwrap_or(DEFAULT_TERMINATION_MESSAGE_PATH)
 }
 
-/// The container to create, or the message of a `CreateContainerConfigError`.
+/// A container with `runAsNonRoot` that would or might run as root. It reads as the kubelet's message.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{violation} (pod: \"{pod}\", container: {container})")]
+pub(crate) struct NonRootError {
+    violation: NonRootViolation,
+    pod: String,
+    container: String,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum NonRootViolation {
+    #[error("container's runAsUser breaks non-root policy")]
+    RunAsUser,
+    #[error("container has runAsNonRoot and image will run as root")]
+    RootImage,
+    #[error(
+        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root"
+    )]
+    NonNumericUser(String),
+}
+
+/// The container to create.
 pub(crate) fn container_config(
     pod: &Pod,
     container: &Container,
     inputs: Inputs,
-) -> Result<cri::ContainerConfig, String> {
+) -> Result<cri::ContainerConfig, NonRootError> {
     check_non_root(pod, container, &inputs)?;
     let lookup = |name: &str| {
         inputs
@@ -119,35 +140,26 @@ pub(crate) fn run_as_user(pod: &Pod, container: &Container) -> Option<i64> {
         .or(pod_context(pod).run_as_user)
 }
 
-fn check_non_root(pod: &Pod, container: &Container, inputs: &Inputs) -> Result<(), String> {
+fn check_non_root(pod: &Pod, container: &Container, inputs: &Inputs) -> Result<(), NonRootError> {
     let required = own_context(container)
         .run_as_non_root
         .or(pod_context(pod).run_as_non_root);
     if required != Some(true) {
         return Ok(());
     }
-    let place = format!(
-        "(pod: \"{}\", container: {})",
-        spec::format_pod(pod),
-        container.name
-    );
-    match run_as_user(pod, container) {
-        Some(0) => Err(format!(
-            "container's runAsUser breaks non-root policy {place}"
-        )),
-        Some(_) => Ok(()),
-        None if inputs.image_uid == Some(0) => Err(format!(
-            "container has runAsNonRoot and image will run as root {place}"
-        )),
-        None if inputs.image_uid.is_none() && !inputs.image_username.is_empty() => Err(format!(
-            "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root {place}",
-            inputs.image_username
-        )),
-        None if inputs.image_uid.is_none() => Err(format!(
-            "container has runAsNonRoot and image will run as root {place}"
-        )),
-        None => Ok(()),
-    }
+    let violation = match (run_as_user(pod, container), inputs.image_uid) {
+        (Some(0), _) => NonRootViolation::RunAsUser,
+        (None, None) if !inputs.image_username.is_empty() => {
+            NonRootViolation::NonNumericUser(inputs.image_username.clone())
+        }
+        (None, None | Some(0)) => NonRootViolation::RootImage,
+        (Some(_), _) | (None, Some(_)) => return Ok(()),
+    };
+    Err(NonRootError {
+        violation,
+        pod: spec::format_pod(pod),
+        container: container.name.clone(),
+    })
 }
 
 fn container_labels(pod: &Pod, container: &Container) -> std::collections::HashMap<String, String> {

@@ -3,7 +3,7 @@
 use super::*;
 use serde_json::{Value, json};
 
-fn build(container: Value, inputs: Inputs) -> Result<cri::ContainerConfig, String> {
+fn build(container: Value, inputs: Inputs) -> Result<cri::ContainerConfig, NonRootError> {
     let pod: Pod = serde_json::from_value(
         json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"},
         "spec": {"securityContext": {"fsGroup": 7, "runAsUser": 5}, "containers": [container]}}),
@@ -45,7 +45,9 @@ fn non_root() {
     let container = |user: i64| json!({"name": "c", "securityContext": {"runAsNonRoot": true, "runAsUser": user}});
     assert!(build(container(3), Inputs::default()).is_ok());
     assert_eq!(
-        build(container(0), Inputs::default()).expect_err("root"),
+        build(container(0), Inputs::default())
+            .expect_err("root")
+            .to_string(),
         "container's runAsUser breaks non-root policy (pod: \"p_n(u)\", container: c)"
     );
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use health::Health;
 use k8s_cri::v1::{CgroupDriver, StatusResponse, VersionResponse};
+use node_network::prepare_netns_dir;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -14,7 +15,6 @@ use crate::containerd::{Containerd, PROBE_PERIOD, PROBE_TIMEOUT};
 use crate::cri::{Cri, Hold};
 use crate::error::AgentError;
 use crate::images::{self, ImagesConfig};
-use crate::network::prepare_namespaces;
 use crate::{address_leases, log_rotation};
 
 /// How often a runtime that has not responded yet is asked.
@@ -61,8 +61,8 @@ impl Runtime {
 
     /// Starts containerd and what looks after it. Containers keep running after `stop`.
     pub(crate) fn spawn_tasks(&self, tasks: &TaskTracker, stop: &CancellationToken) {
-        if let Err(error) = prepare_namespaces() {
-            tracing::warn!(error, "pods may not end after `ip netns add`");
+        if let Err(error) = prepare_netns_dir() {
+            tracing::warn!(%error, "pods may not end after `ip netns add`");
         }
         self.spawn(tasks, stop, "log-rotation", log_rotation::run);
         let Some((containerd, images)) = self.own.clone() else {

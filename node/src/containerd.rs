@@ -21,12 +21,10 @@ mod supervisor;
 use std::path::{Path, PathBuf};
 
 pub(crate) use api::{Api, Snapshot};
-pub use config::find_program;
 pub(crate) use config::{SHIM, cni_bin_dir, has_overlayfs, snapshotter};
 pub(crate) use ctr::ctr;
 pub(crate) use dir_watch::DirWatch;
 use health::{Check, Health};
-pub(crate) use process::{Process, same_file};
 pub(crate) use recovery::{delete_task, has_leaked_task};
 pub(crate) use state_dir::remove_state;
 pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};

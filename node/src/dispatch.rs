@@ -13,13 +13,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::runtime::watcher::Event;
 use kube::runtime::{WatchStreamExt, watcher};
+use node_io::WatchBackoff;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 use crate::admission::Refusal;
-use crate::api::WatchBackoff;
 use crate::labels;
 use crate::pod::{Desired, Wakers, Worker, spec};
 use crate::shared::Shared;
@@ -276,12 +277,13 @@ impl Pods {
             let worker = &wakers.runtime;
             self.shared.allocations.add(&desired.pod, worker);
         }
+        let span = span(&desired.pod);
         let (sender, receiver) = watch::channel(desired);
         let work = work(self.shared.clone(), receiver, wakers.clone(), refusal);
         let (handles, stop) = (self.handles.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             tokio::select! {
-                () = work => {
+                () = work.instrument(span) => {
                     handles.lock().remove(&uid);
                 }
                 () = stop.cancelled() => {}
@@ -292,6 +294,12 @@ impl Pods {
             wakers,
         }
     }
+}
+
+/// Names the pod in every log line of its worker. The level is `error` so that no `--log-level` shows a line without it.
+fn span(pod: &Pod) -> tracing::Span {
+    let (namespace, name, uid) = (spec::namespace(pod), spec::name(pod), spec::uid(pod));
+    tracing::error_span!(parent: None, "pod", %namespace, %name, %uid)
 }
 
 /// A pod's worker, and another one after it should it panic: a pod that nobody looks after would never end.
@@ -309,8 +317,7 @@ async fn work(
         if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
             return;
         }
-        let pod = spec::format_pod(&desired.borrow().pod);
-        tracing::error!(pod, "a pod's worker panicked; another one takes over");
+        tracing::error!("pod worker panicked; restarting it");
         tokio::time::sleep(AFTER_PANIC).await;
     }
 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, EnvVar, EnvVarSource, PersistentVolumeClaim, Pod, Secret,
 };
+use node_network::{Protocol, ServiceInfo};
 
 use crate::expand::expand;
 use crate::fieldref::{self, NodeFields};
-use crate::network::{Protocol, ServiceInfo};
 use crate::pod::spec;
 
 /// The objects that a pod's definition refers to, by name, as far as they exist.
@@ -26,6 +26,28 @@ pub(crate) struct Sources {
     pub(crate) services: Vec<Arc<ServiceInfo>>,
 }
 
+/// Why a container's environment cannot be built, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EnvError {
+    #[error("configmap \"{0}\" not found")]
+    ConfigMapNotFound(String),
+    #[error("secret \"{0}\" not found")]
+    SecretNotFound(String),
+    #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
+    KeyNotFound {
+        key: String,
+        kind: &'static str,
+        namespace: String,
+        name: String,
+    },
+    #[error("environment variable {0} has no supported source")]
+    UnsupportedSource(String),
+    #[error(transparent)]
+    FieldRef(#[from] fieldref::FieldRefError),
+    #[error(transparent)]
+    File(#[from] file::EnvFileError),
+}
+
 /// Name and value, in order of definition; a later value replaces an earlier one.
 type Variables = Vec<(String, String)>;
 
@@ -36,14 +58,14 @@ fn set(variables: &mut Variables, name: &str, value: String) {
     }
 }
 
-/// The whole environment of a container, or the message of a `CreateContainerConfigError`.
+/// The whole environment of a container.
 pub(crate) fn environment(
     pod: &Pod,
     container: &Container,
     sources: &Sources,
     node: &NodeFields,
     volumes: &BTreeMap<String, PathBuf>,
-) -> Result<Variables, String> {
+) -> Result<Variables, EnvError> {
     let services = service_variables(pod, sources);
     let mut own = Variables::new();
     for from in container.env_from.iter().flatten() {
@@ -55,7 +77,7 @@ pub(crate) fn environment(
     for variable in container.env.iter().flatten() {
         let value = match (&variable.value, &variable.value_from) {
             (_, Some(source)) => match &source.file_key_ref {
-                Some(selector) => file::value(selector, volumes).map_err(|e| e.to_string())?,
+                Some(selector) => file::value(selector, volumes)?,
                 None => from_source(pod, container, variable, source, sources, node)?,
             },
             (value, None) => {
@@ -88,12 +110,12 @@ fn lookup(variables: &Variables, name: &str) -> Option<String> {
 fn env_from(
     from: &k8s_openapi::api::core::v1::EnvFromSource,
     sources: &Sources,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, EnvError> {
     if let Some(reference) = &from.config_map_ref {
         return match sources.config_maps.get(&reference.name) {
             Some(map) => Ok(map.data.clone().unwrap_or_default().into_iter().collect()),
             None if reference.optional == Some(true) => Ok(Vec::new()),
-            None => Err(format!("configmap \"{}\" not found", reference.name)),
+            None => Err(EnvError::ConfigMapNotFound(reference.name.clone())),
         };
     }
     let Some(reference) = &from.secret_ref else {
@@ -107,7 +129,7 @@ fn env_from(
             .map(|(k, v)| (k.clone(), String::from_utf8_lossy(&v.0).into_owned()))
             .collect()),
         None if reference.optional == Some(true) => Ok(Vec::new()),
-        None => Err(format!("secret \"{}\" not found", reference.name)),
+        None => Err(EnvError::SecretNotFound(reference.name.clone())),
     }
 }
 
@@ -118,13 +140,23 @@ fn from_source(
     source: &EnvVarSource,
     sources: &Sources,
     node: &NodeFields,
-) -> Result<Option<String>, String> {
-    let namespace = spec::namespace(pod);
+) -> Result<Option<String>, EnvError> {
+    let key_not_found = |kind, name: &str, key: &str| EnvError::KeyNotFound {
+        key: key.into(),
+        kind,
+        namespace: spec::namespace(pod).into(),
+        name: name.into(),
+    };
     if let Some(selector) = &source.field_ref {
-        return fieldref::field(pod, selector, node).map(Some);
+        return Ok(Some(fieldref::field(pod, selector, node)?));
     }
     if let Some(selector) = &source.resource_field_ref {
-        return fieldref::resource(pod, selector, &container.name, node).map(Some);
+        return Ok(Some(fieldref::resource(
+            pod,
+            selector,
+            &container.name,
+            node,
+        )?));
     }
     if let Some(r) = &source.config_map_key_ref {
         let optional = r.optional == Some(true);
@@ -132,16 +164,13 @@ fn from_source(
             return if optional {
                 Ok(None)
             } else {
-                Err(format!("configmap \"{}\" not found", r.name))
+                Err(EnvError::ConfigMapNotFound(r.name.clone()))
             };
         };
         return match map.data.as_ref().and_then(|d| d.get(&r.key)) {
             Some(value) => Ok(Some(value.clone())),
             None if optional => Ok(None),
-            None => Err(format!(
-                "couldn't find key {} in ConfigMap {namespace}/{}",
-                r.key, r.name
-            )),
+            None => Err(key_not_found("ConfigMap", &r.name, &r.key)),
         };
     }
     if let Some(r) = &source.secret_key_ref {
@@ -150,22 +179,16 @@ fn from_source(
             return if optional {
                 Ok(None)
             } else {
-                Err(format!("secret \"{}\" not found", r.name))
+                Err(EnvError::SecretNotFound(r.name.clone()))
             };
         };
         return match secret.data.as_ref().and_then(|d| d.get(&r.key)) {
             Some(value) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
             None if optional => Ok(None),
-            None => Err(format!(
-                "couldn't find key {} in Secret {namespace}/{}",
-                r.key, r.name
-            )),
+            None => Err(key_not_found("Secret", &r.name, &r.key)),
         };
     }
-    Err(format!(
-        "environment variable {} has no supported source",
-        variable.name
-    ))
+    Err(EnvError::UnsupportedSource(variable.name.clone()))
 }
 
 /// Docker-links style variables of the services that the pod may see.
@@ -232,7 +255,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn run(container: Value, sources: &Sources) -> Result<String, String> {
+    fn run(container: Value, sources: &Sources) -> Result<String, EnvError> {
         let pod: Pod = serde_json::from_value(
             json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [container]}}),
         )
@@ -269,7 +292,10 @@ mod tests {
         let env = |source: Value| json!({"name": "c", "env": [{"name": "v", "valueFrom": source}]});
         let check = |source, expect: Result<&str, &str>| {
             let expect = expect.map(str::to_string).map_err(str::to_string);
-            assert_eq!(run(env(source), &Sources::default()), expect);
+            assert_eq!(
+                run(env(source), &Sources::default()).map_err(|e| e.to_string()),
+                expect
+            );
         };
         check(
             json!({"configMapKeyRef": {"name": "m", "key": "k"}}),

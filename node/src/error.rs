@@ -21,14 +21,8 @@ pub enum AgentError {
         source: std::io::Error,
     },
     /// A port cannot be bound.
-    #[error("listen on {address}: {source}")]
-    Listen {
-        /// The address asked for.
-        address: std::net::SocketAddr,
-        /// What the system said.
-        #[source]
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    Listen(#[from] node_io::connections::ListenError),
     /// The container runtime cannot be reached or does not speak CRI v1.
     #[error("container runtime {endpoint}: {message}")]
     Runtime {
@@ -62,5 +56,19 @@ impl AgentError {
     pub(crate) fn volumes(path: &std::path::Path) -> impl FnOnce(tonic::Status) -> AgentError {
         let failed = AgentError::io(path);
         move |status| failed(std::io::Error::other(status.message().to_string()))
+    }
+}
+
+/// Several errors in one line, as `utilerrors.Aggregate` prints them: each distinct message once, in brackets if there are several.
+pub(crate) fn aggregate(errors: &[impl std::error::Error]) -> String {
+    let mut messages = Vec::new();
+    for message in errors.iter().map(ToString::to_string) {
+        if !messages.contains(&message) {
+            messages.push(message);
+        }
+    }
+    match messages.as_slice() {
+        [one] => one.clone(),
+        many => format!("[{}]", many.join(", ")),
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
+use corev1_helpers::quantity::{milli, value};
 use k8s_openapi::api::core::v1::{ObjectFieldSelector, Pod, ResourceFieldSelector};
 use regex::{Captures, Regex};
 
 use crate::pod::spec;
-use crate::quantity::parse;
 use crate::resources;
 
 /// What of the node the downward API can show.
@@ -21,12 +21,23 @@ pub(crate) struct NodeFields {
     pub(crate) ephemeral_storage_bytes: i64,
 }
 
-/// The field as text, or why there is none.
+/// Why a selector of the downward API has no value, in the kubelet's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FieldRefError {
+    #[error("unsupported fieldPath: {0}")]
+    UnsupportedPath(String),
+    #[error("container {0} not found")]
+    ContainerNotFound(String),
+    #[error("unsupported container resource : {0}")]
+    UnsupportedResource(String),
+}
+
+/// The field as text.
 pub(crate) fn field(
     pod: &Pod,
     selector: &ObjectFieldSelector,
     node: &NodeFields,
-) -> Result<String, String> {
+) -> Result<String, FieldRefError> {
     let path = selector.field_path.as_str();
     let spec = pod.spec.as_ref();
     let metadata = &pod.metadata;
@@ -34,7 +45,7 @@ pub(crate) fn field(
         let map = match base {
             "metadata.labels" => &metadata.labels,
             "metadata.annotations" => &metadata.annotations,
-            _ => return Err(format!("unsupported fieldPath: {path}")),
+            _ => return Err(FieldRefError::UnsupportedPath(path.into())),
         };
         return Ok(map
             .as_ref()
@@ -56,7 +67,7 @@ pub(crate) fn field(
         "status.hostIPs" => node.host_ips.join(","),
         "status.podIP" => node.pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => node.pod_ips.join(","),
-        _ => return Err(format!("unsupported fieldPath: {path}")),
+        _ => return Err(FieldRefError::UnsupportedPath(path.into())),
     })
 }
 
@@ -91,25 +102,25 @@ pub(crate) fn quote(text: &str) -> String {
     format!("\"{escaped}\"")
 }
 
-/// The resource as text, in units of the divisor, or why there is none.
+/// The resource as text, in units of the divisor.
 pub(crate) fn resource(
     pod: &Pod,
     selector: &ResourceFieldSelector,
     own_name: &str,
     node: &NodeFields,
-) -> Result<String, String> {
+) -> Result<String, FieldRefError> {
     let name = selector
         .container_name
         .as_deref()
         .filter(|n| !n.is_empty())
         .unwrap_or(own_name);
-    let container =
-        spec::any_container(pod, name).ok_or_else(|| format!("container {name} not found"))?;
-    let unsupported = || format!("unsupported container resource : {}", selector.resource);
+    let container = spec::any_container(pod, name)
+        .ok_or_else(|| FieldRefError::ContainerNotFound(name.into()))?;
+    let unsupported = || FieldRefError::UnsupportedResource(selector.resource.clone());
     let (kind, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let per = if resource == "cpu" { 1000 } else { 1 };
-    let amount =
-        |q: k8s_openapi::apimachinery::pkg::api::resource::Quantity| parse(&q.0, per).unwrap_or(0);
+    let in_units = if resource == "cpu" { milli } else { value };
+    let amount = |q| in_units(&q);
     let of_node = match resource {
         "cpu" => node.cpu_millis,
         "memory" => node.memory_bytes,
@@ -127,11 +138,8 @@ pub(crate) fn resource(
             .unwrap_or(0),
         _ => return Err(unsupported()),
     };
-    let divisor = selector
-        .divisor
-        .as_ref()
-        .map_or(0, |d| parse(&d.0, per).unwrap_or(0));
-    let divisor = if divisor == 0 { per as i64 } else { divisor };
+    let divisor = selector.divisor.as_ref().map_or(0, in_units);
+    let divisor = if divisor == 0 { per } else { divisor };
     Ok((found / divisor + i64::from(found % divisor > 0)).to_string())
 }
 

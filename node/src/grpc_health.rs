@@ -18,30 +18,46 @@ struct HealthCheckResponse {
 /// `SERVING` of the protocol.
 const SERVING: i32 = 1;
 
+/// Why a health check got no response, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GrpcHealthError {
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+    #[error("timeout: failed to connect service \"{authority}\": {source}")]
+    Connect {
+        authority: String,
+        source: tonic::transport::Error,
+    },
+    #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
+    Unimplemented(tonic::Status),
+    #[error("{}", crate::pull::describe(.0))]
+    Call(tonic::Status),
+}
+
 /// Whether the service says that it serves.
-pub(crate) async fn check(host: &str, port: u16, service: String) -> Result<bool, String> {
+pub(crate) async fn check(host: &str, port: u16, service: String) -> Result<bool, GrpcHealthError> {
     let authority = if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
         format!("{host}:{port}")
     };
-    let endpoint =
-        Endpoint::from_shared(format!("http://{authority}")).map_err(|e| e.to_string())?;
+    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?;
     let channel = endpoint
         .connect()
         .await
-        .map_err(|e| format!("timeout: failed to connect service \"{authority}\": {e}"))?;
+        .map_err(|source| GrpcHealthError::Connect { authority, source })?;
     let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(|e| e.to_string())?;
+    client.ready().await?;
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let request = tonic::Request::new(HealthCheckRequest { service });
-    let answer = client.unary(request, path, codec).await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => {
-            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): ".to_string()
-                + status.message()
-        }
-        _ => crate::pull::describe(&status),
-    })?;
+    let answer =
+        client
+            .unary(request, path, codec)
+            .await
+            .map_err(|status| match status.code() {
+                tonic::Code::Unimplemented => GrpcHealthError::Unimplemented(status),
+                _ => GrpcHealthError::Call(status),
+            })?;
     Ok(answer.into_inner().status == SERVING)
 }

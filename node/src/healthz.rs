@@ -6,10 +6,10 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use health::{Check, Health};
+use node_io::connections;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::connections;
 use crate::error::AgentError;
 
 /// The check that fails until the agent runs pods, and says what it waits for.

@@ -14,19 +14,55 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// The most of an answer that is read, in bytes, as the kubelet's.
+/// The most of a response that is read, in bytes, as the kubelet's.
 const BODY_LIMIT: usize = 10 * 1024;
 
-/// The most GETs that one probe makes where an answer leads to the next, as Go's client.
+/// The most GETs that one probe makes when it is redirected, as Go's client.
 const MAX_GETS: usize = 10;
 
-/// What a server says.
+/// A GET that got no response. It reads as Go's `url.Error`, which users search for in Events.
+#[derive(Debug, thiserror::Error)]
+#[error("Get \"{url}\": {source}")]
+pub(crate) struct GetError {
+    url: String,
+    source: RequestError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("{}", dial_error(authority, source))]
+    Dial {
+        authority: String,
+        source: std::io::Error,
+    },
+    #[error(transparent)]
+    ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
+    #[error(transparent)]
+    Tls(std::io::Error),
+    #[error(transparent)]
+    InvalidRequest(#[from] http::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error("failed to parse Location header \"{location}\": {source}")]
+    Location {
+        location: String,
+        source: url::ParseError,
+    },
+    #[error("unsupported protocol scheme \"{0}\"")]
+    Scheme(String),
+    #[error("stopped after {MAX_GETS} redirects")]
+    TooManyRedirects,
+    #[error("context deadline exceeded (Client.Timeout exceeded while awaiting headers)")]
+    Timeout,
+}
+
+/// The parts of an HTTP response that probes and hooks read.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
-    /// Its beginning.
+    /// At most [`BODY_LIMIT`] bytes.
     pub(crate) body: String,
-    /// Where else to ask, if it says so.
+    /// The `Location` of a redirect.
     location: Option<String>,
 }
 
@@ -102,67 +138,76 @@ impl Target {
         }
     }
 
-    /// The server's answer, or what went wrong in Go's words.
-    pub(crate) async fn get(&self, user_agent: &str, limit: Duration) -> Result<Answer, String> {
-        self.limited(limit, self.exchange(user_agent)).await
+    /// Sends one request; redirects are not followed.
+    pub(crate) async fn get(
+        &self,
+        user_agent: &str,
+        timeout: Duration,
+    ) -> Result<Response, GetError> {
+        self.with_timeout(timeout, self.exchange(user_agent)).await
     }
 
-    /// The same, but goes on to where the answer leads, as long as that is the same host.
-    pub(crate) async fn follow(&self, user_agent: &str, limit: Duration) -> Result<Answer, String> {
+    /// Sends the request and follows redirects to the same host.
+    pub(crate) async fn get_following_redirects(
+        &self,
+        user_agent: &str,
+        timeout: Duration,
+    ) -> Result<Response, GetError> {
         let all = async {
             let mut target = self.clone();
             for _ in 0..MAX_GETS {
-                let answer = target.exchange(user_agent).await?;
-                let next = answer.location.as_deref().map(|l| target.redirected(l));
+                let response = target.exchange(user_agent).await?;
+                let next = response.location.as_deref().map(|l| target.redirected(l));
                 match next.transpose()? {
                     Some(next) if next.host == self.host => target = next,
-                    _ => return Ok(answer),
+                    _ => return Ok(response),
                 }
             }
-            Err(format!("stopped after {MAX_GETS} redirects"))
+            Err(RequestError::TooManyRedirects)
         };
-        self.limited(limit, all).await
+        self.with_timeout(timeout, all).await
     }
 
-    async fn limited(
+    async fn with_timeout(
         &self,
-        limit: Duration,
-        work: impl Future<Output = Result<Answer, String>>,
-    ) -> Result<Answer, String> {
-        let failed = |e: &dyn std::fmt::Display| format!("Get \"{}\": {e}", self.url());
-        match tokio::time::timeout(limit, work).await {
-            Ok(answer) => answer.map_err(|e| failed(&e)),
-            Err(_) => Err(failed(
-                &"context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
-            )),
-        }
+        timeout: Duration,
+        work: impl Future<Output = Result<Response, RequestError>>,
+    ) -> Result<Response, GetError> {
+        let result = tokio::time::timeout(timeout, work).await;
+        result
+            .unwrap_or(Err(RequestError::Timeout))
+            .map_err(|source| GetError {
+                url: self.url(),
+                source,
+            })
     }
 
-    async fn exchange(&self, user_agent: &str) -> Result<Answer, String> {
+    async fn exchange(&self, user_agent: &str) -> Result<Response, RequestError> {
         let tcp = TcpStream::connect((self.host.as_str(), self.port))
             .await
-            .map_err(|e| dial_error(&self.authority(), &e))?;
+            .map_err(|source| RequestError::Dial {
+                authority: self.authority(),
+                source,
+            })?;
         if !self.https {
             return self.request(tcp, user_agent).await;
         }
-        let name = ServerName::try_from(self.host.clone()).map_err(|e| e.to_string())?;
+        let name = ServerName::try_from(self.host.clone())?;
         let tls =
             tokio_rustls::TlsConnector::from(Arc::new(crate::tls::unverified_client_config()));
         self.request(
-            tls.connect(name, tcp).await.map_err(|e| e.to_string())?,
+            tls.connect(name, tcp).await.map_err(RequestError::Tls)?,
             user_agent,
         )
         .await
     }
 
-    async fn request<S>(&self, stream: S, user_agent: &str) -> Result<Answer, String>
+    async fn request<S>(&self, stream: S, user_agent: &str) -> Result<Response, RequestError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let text = |e: hyper::Error| e.to_string();
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(text)?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let driver = tokio::spawn(connection);
         let own = |name: &str| {
             self.headers
@@ -186,20 +231,20 @@ impl Target {
         {
             request = request.header(name, value);
         }
-        let request = request
-            .body(Empty::<Bytes>::new())
-            .map_err(|e| e.to_string())?;
-        let answer = sender.send_request(request).await.map_err(text)?;
-        let status = answer.status().as_u16();
-        let location = answer.headers().get("Location").map(|l| l.as_bytes());
+        let request = request.body(Empty::<Bytes>::new())?;
+        let response = sender.send_request(request).await?;
+        let status = response.status().as_u16();
+        let location = response.headers().get("Location").map(|l| l.as_bytes());
         let location = location
             .filter(|l| matches!(status, 301 | 302 | 303 | 307 | 308) && !l.is_empty())
             .map(|l| String::from_utf8_lossy(l).into_owned());
         // A body that is longer than what is read, or never ends, is no failure.
-        let body = Limited::new(answer.into_body(), BODY_LIMIT).collect().await;
+        let body = Limited::new(response.into_body(), BODY_LIMIT)
+            .collect()
+            .await;
         driver.abort();
         let bytes = body.map(|b| b.to_bytes()).unwrap_or_default();
-        Ok(Answer {
+        Ok(Response {
             status,
             body: String::from_utf8_lossy(&bytes).into_owned(),
             location,

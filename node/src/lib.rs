@@ -8,14 +8,12 @@ mod allocation;
 mod api;
 mod cgroups;
 mod config;
-mod connections;
 mod container_config;
 mod container_resources;
 mod container_runtime;
 mod containerd;
 mod cri;
 mod dispatch;
-mod dns;
 mod enroll;
 mod env;
 mod error;
@@ -36,15 +34,12 @@ mod log_rotation;
 mod logs;
 mod metrics;
 mod needs;
-mod network;
 mod node;
 mod objects;
 mod pleg;
 mod pod;
 mod probes;
-mod proxy;
 mod pull;
-mod quantity;
 mod references;
 mod resolv;
 mod resources;
@@ -55,7 +50,6 @@ mod server;
 mod shared;
 mod tasks;
 mod tls;
-mod tolerations;
 mod tunnel;
 mod user_ids;
 mod volumes;
@@ -63,18 +57,18 @@ mod volumes;
 pub use admission::UnsafeSysctls;
 pub use config::{
     AgentConfig, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT, DEFAULT_MAX_PODS,
-    DEFAULT_PROXY_HEALTHZ_PORT, Identity, NodeTaint, Pem, ProxyMode, Reserve,
+    DEFAULT_PROXY_HEALTHZ_PORT, Identity, NodeTaint, Pem, Reserve,
 };
-pub use containerd::find_program;
-pub use dns::{COMMAND as CLUSTER_DNS_COMMAND, DnsError, serve_cluster_dns};
 pub use enroll::{
-    EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll, key_hash, pem_der,
-    pem_key_hash,
+    CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll,
+    key_hash, pem_der, pem_key_hash,
 };
 pub use error::AgentError;
 pub use halt::{halt, wipe};
 pub use healthz::serve_healthz;
 pub use needs::{Lack, lacking_in_kernel, lacking_programs};
 pub use node::{EvictionHard, NameTaken, NodeKey};
+pub use node_io::find_program;
+pub use node_network::{CLUSTER_DNS_COMMAND, DnsError, ProxyMode, serve_cluster_dns};
 pub use runtime::run;
 pub use volumes::remove_tree;

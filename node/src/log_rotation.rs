@@ -36,7 +36,7 @@ pub(crate) async fn run(cri: Cri) {
                 continue;
             }
             if let Err(error) = rotate(&cri, &container.id, &path).await {
-                tracing::warn!(error, path = %path.display(), "cannot rotate a log");
+                tracing::warn!(%error, path = %path.display(), "cannot rotate a log");
             }
         }
     }
@@ -58,18 +58,33 @@ fn log_path(container: &Container) -> Option<PathBuf> {
     Some(Path::new(&directory).join(file))
 }
 
-async fn rotate(cri: &Cri, id: &str, path: &Path) -> Result<(), String> {
-    let text = |e: std::io::Error| e.to_string();
+#[derive(Debug, thiserror::Error)]
+enum RotateError {
+    #[error("failed to rename the log: {0}")]
+    Rename(#[source] std::io::Error),
+    #[error("the runtime failed to reopen the log: {}", .0.message())]
+    Reopen(tonic::Status),
+    #[error("failed to remove old logs: {0}")]
+    RemoveOld(#[source] std::io::Error),
+}
+
+async fn rotate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
     let stamp = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
     let aside = PathBuf::from(format!("{}.{stamp}", path.display()));
-    tokio::fs::rename(path, &aside).await.map_err(text)?;
+    tokio::fs::rename(path, &aside)
+        .await
+        .map_err(RotateError::Rename)?;
     if let Err(status) = cri.reopen_log(id).await {
         // The runtime still writes to the old file: it must be found under its name.
-        tokio::fs::rename(&aside, path).await.map_err(text)?;
-        return Err(status.message().to_string());
+        tokio::fs::rename(&aside, path)
+            .await
+            .map_err(RotateError::Rename)?;
+        return Err(RotateError::Reopen(status));
     }
-    for old in surplus(path).map_err(text)? {
-        tokio::fs::remove_file(old).await.map_err(text)?;
+    for old in surplus(path).map_err(RotateError::RemoveOld)? {
+        tokio::fs::remove_file(old)
+            .await
+            .map_err(RotateError::RemoveOld)?;
     }
     Ok(())
 }

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-use crate::containerd::{SHIM, cni_bin_dir, find_program, has_overlayfs};
-use crate::network::missing_modules;
+use node_io::find_program;
+use node_network::missing_modules;
+
+use crate::containerd::{SHIM, cni_bin_dir, has_overlayfs};
 
 /// The oldest kernel with `openat2`, by which volumes are opened.
 const OLDEST_KERNEL: [u32; 2] = [5, 6];

@@ -12,15 +12,23 @@ use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Resource};
+use node_io::WatchBackoff;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::api::WatchBackoff;
-
 /// How long the first answer about an object may take, as the kubelet's.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(10);
+
+/// Why it is not known whether an object exists, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CacheError {
+    #[error("object \"{namespace}\"/\"{name}\" not registered")]
+    NotRegistered { namespace: String, name: String },
+    #[error("failed to sync {kind} cache: timed out waiting for the condition")]
+    NotSynced { kind: String },
+}
 
 /// None until the first answer, then the object if it exists.
 type Value<K> = Option<Option<Arc<K>>>;
@@ -92,20 +100,24 @@ where
     }
 
     /// The object if it exists; Err if that is not known yet.
-    pub(crate) async fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, String> {
+    pub(crate) async fn get(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<K>>, CacheError> {
         let key = (namespace.to_string(), name.to_string());
         let receiver = self.entries.lock().get(&key).map(|e| e.value.clone());
         let Some(mut receiver) = receiver else {
-            return Err(format!("object \"{namespace}\"/\"{name}\" not registered"));
+            let (namespace, name) = key;
+            return Err(CacheError::NotRegistered { namespace, name });
         };
         let known =
             tokio::time::timeout(FIRST_ANSWER_LIMIT, receiver.wait_for(Option::is_some)).await;
         match known {
             Ok(Ok(value)) => Ok(value.clone().flatten()),
-            _ => Err(
-                "failed to sync configmap cache: timed out waiting for the condition"
-                    .replace("configmap", &K::kind(&()).to_lowercase()),
-            ),
+            _ => Err(CacheError::NotSynced {
+                kind: K::kind(&()).to_lowercase(),
+            }),
         }
     }
 

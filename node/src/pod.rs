@@ -9,6 +9,7 @@ mod containers;
 mod decide;
 mod effects;
 pub(crate) mod ephemeral;
+mod error;
 mod image_reference;
 mod images;
 mod init;

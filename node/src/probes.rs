@@ -15,6 +15,7 @@ use k8s_openapi::jiff;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument;
 
 use crate::cri::Cri;
 use crate::events::Recorder;
@@ -164,12 +165,15 @@ impl Probes {
                 Kind::Startup | Kind::Liveness => judging.clone(),
             };
             let (started, startup_done) = (started.clone(), startup_done.clone());
-            tokio::spawn(async move {
-                tokio::select! {
-                    () = task.run(started, startup_done) => {}
-                    () = cancel.cancelled() => {}
+            tokio::spawn(
+                async move {
+                    tokio::select! {
+                        () = task.run(started, startup_done) => {}
+                        () = cancel.cancelled() => {}
+                    }
                 }
-            });
+                .in_current_span(),
+            );
         }
         Running {
             judging: Some(judging.drop_guard()),

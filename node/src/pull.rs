@@ -12,6 +12,7 @@ use k8s_openapi::jiff;
 
 use crate::cri::Cri;
 use crate::env::Sources;
+use crate::error::aggregate;
 use crate::events::Recorder;
 use crate::keyring::{self, Credential};
 use crate::pod::backoff::Backoff;
@@ -24,6 +25,27 @@ pub(crate) struct PullError {
     pub(crate) waiting: Waiting,
     /// When to try again.
     pub(crate) retry_at: Option<Timestamp>,
+}
+
+/// Why a pull failed, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum PullFailure {
+    #[error("Failed to record image pull intent for container image \"{image}\": {source}")]
+    Intent {
+        image: String,
+        source: std::io::Error,
+    },
+    /// One error for each credential that was tried.
+    #[error("{}", aggregate(.0))]
+    Attempts(Vec<AttemptError>),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error("image not found after pulling")]
+    NotFound,
+    #[error("{}", describe(.0))]
+    Runtime(tonic::Status),
 }
 
 /// Failed pulls of one pod, by image.
@@ -172,47 +194,42 @@ impl Pull<'_> {
                 self.recorder.normal(self.pod, name, "Pulled", message);
                 Ok(found)
             }
-            Err(why) => Err(self.failed(image, why, backoff)),
+            Err(error) => Err(self.failed(image, error.to_string(), backoff)),
         }
     }
 
-    /// Shows the registry one of the credentials after the other until it takes one.
+    /// Tries each credential until the registry accepts one.
     async fn pull_with(
         &self,
         image: &str,
         credentials: &[Credential],
-    ) -> Result<cri::Image, String> {
-        let unrecorded = |e: std::io::Error| {
-            format!("Failed to record image pull intent for container image \"{image}\": {e}")
+    ) -> Result<cri::Image, PullFailure> {
+        let unrecorded = |source| PullFailure::Intent {
+            image: image.into(),
+            source,
         };
         let intent = self.records.begin(image).map_err(unrecorded)?;
-        let mut shown: Vec<Option<&Credential>> = credentials.iter().map(Some).collect();
-        if shown.is_empty() {
-            shown.push(None);
+        let mut candidates: Vec<Option<&Credential>> = credentials.iter().map(Some).collect();
+        if candidates.is_empty() {
+            candidates.push(None);
         }
-        let mut errors: Vec<String> = Vec::new();
-        for credential in shown {
+        let mut errors = Vec::new();
+        for credential in candidates {
             let auth = credential.map(|c| c.auth.clone());
             let pulled = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
                 Ok(reference) => self.cri.image_status(&reference).await,
                 Err(status) => Err(status),
             };
-            let why = match pulled {
+            match pulled {
                 Ok(Some(found)) => {
                     intent.pulled(&found, credential);
                     return Ok(found);
                 }
-                Ok(None) => "image not found after pulling".into(),
-                Err(status) => describe(&status),
-            };
-            if !errors.contains(&why) {
-                errors.push(why);
+                Ok(None) => errors.push(AttemptError::NotFound),
+                Err(status) => errors.push(AttemptError::Runtime(status)),
             }
         }
-        Err(match errors.as_slice() {
-            [one] => one.clone(),
-            many => format!("[{}]", many.join(", ")),
-        })
+        Err(PullFailure::Attempts(errors))
     }
 
     fn failed(&self, image: &str, why: String, backoff: &mut PullBackoff) -> PullError {

@@ -5,11 +5,12 @@ mod sums;
 
 use std::collections::BTreeMap;
 
+use corev1_helpers::quantity::{milli, value};
 use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use crate::quantity::{milli, value};
-pub(crate) use qos::{QosClass, oom_score_adj, qos_class};
+pub(crate) use component_helpers::QosClass;
+pub(crate) use qos::{oom_score_adj, qos_class};
 pub(crate) use sums::{
     Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested,
 };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use node_network::ServiceCache;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Servers};
@@ -19,7 +20,6 @@ use crate::enroll::{ClusterSettings, Enrolled};
 use crate::error::AgentError;
 use crate::events::Recorder;
 use crate::healthz::serve_healthz;
-use crate::network::ServiceCache;
 use crate::node::{Heartbeat, LeaseHolder, Machine, Registrar, probe_disk};
 use crate::self_fence::Contact;
 use crate::shared::HostPorts;
@@ -141,17 +141,10 @@ impl Agent {
         };
         let (tracker, stop) = (&agent.tasks.tracker, &agent.tasks.stop);
         agent.runtime.spawn_tasks(tracker, stop);
-        let network = network::Network {
-            config: agent.config.clone(),
-            client: agent.client.clone(),
-            cri: agent.runtime.cri.clone(),
-            own_node: agent.registrar.own.subscribe(),
-            recorder: agent.recorder.clone(),
-            services: agent.services.clone(),
-            host_ports: agent.host_ports.clone(),
-            host_ports_now,
-        };
-        network::start(tracker, network, stop);
+        agent
+            .tasks
+            .keep("sysctls-task", (), |()| kernel_settings::keep());
+        network::start(&agent, host_ports_now);
         agent.start_node();
         let kept = joined.as_ref().map(|(enrolled, _)| enrolled.servers_file());
         let known = (agent.services.clone(), agent.servers.clone(), kept);

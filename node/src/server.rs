@@ -27,19 +27,19 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use limits::Limits;
+use node_io::connections;
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::AgentConfig;
-use crate::connections;
 use crate::dispatch::Pods;
 use crate::error::AgentError;
 use crate::pod::spec;
 use crate::shared::Shared;
 use crate::tls;
-use limits::Limits;
 
 /// How long a peer may take for the TLS handshake.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolumeClaim, Pod, Secret};
 use kube::Api;
+use node_network::{HostPort, LocalNode, Protocol, ServiceCache};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -18,13 +19,10 @@ use crate::cri::Cri;
 use crate::env::Sources;
 use crate::events::Recorder;
 use crate::fieldref::NodeFields;
-use crate::network::{Protocol, ServiceCache};
-use crate::node::OwnNode;
-use crate::objects::Objects;
+use crate::objects::{CacheError, Objects};
 use crate::pod::observed::Sandbox;
 use crate::pod::spec;
 use crate::pod::status::NodeFacts;
-use crate::proxy::HostPort;
 use crate::pull::PullRecords;
 use crate::references::{References, references};
 use crate::resolv::ClusterDns;
@@ -51,7 +49,7 @@ pub(crate) struct Shared {
     pub(crate) cgroups: Cgroups,
     pub(crate) dns: ClusterDns,
     /// What others decide about this node; changes only with that.
-    pub(crate) own_node: watch::Receiver<OwnNode>,
+    pub(crate) own_node: watch::Receiver<LocalNode>,
     pub(crate) facts: NodeFacts,
     /// The node's part of the downward API; pods add their own addresses.
     pub(crate) node_fields: NodeFields,
@@ -75,7 +73,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// The objects that a pod refers to, as they are now. The pod must hold them.
-    pub(crate) async fn sources(&self, pod: &Pod) -> Result<Sources, String> {
+    pub(crate) async fn sources(&self, pod: &Pod) -> Result<Sources, CacheError> {
         let References {
             config_maps,
             secrets,

@@ -6,7 +6,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::{Identity, Pem};

@@ -48,6 +48,15 @@ impl Mappings {
     }
 }
 
+/// Why a pod got no range, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AllocateError {
+    #[error("could not find an empty slot to allocate a user namespace")]
+    Exhausted,
+    #[error("create user namespace: {0}")]
+    Write(#[source] std::io::Error),
+}
+
 /// The ranges in use.
 pub(crate) struct UserIds {
     pods_dir: PathBuf,
@@ -79,7 +88,7 @@ impl UserIds {
     }
 
     /// The pod's range: the one it has, or a free one.
-    pub(crate) fn of(&self, uid: &str) -> Result<cri::UserNamespace, String> {
+    pub(crate) fn allocate(&self, uid: &str) -> Result<cri::UserNamespace, AllocateError> {
         let mut used = self.used.lock();
         let first = match used.get(uid) {
             Some(first) => *first,
@@ -87,9 +96,9 @@ impl UserIds {
                 let first = (1..=u32::MAX / LENGTH)
                     .map(|range| range * LENGTH)
                     .find(|first| !used.values().any(|taken| taken == first))
-                    .ok_or("could not find an empty slot to allocate a user namespace")?;
-                keep(&self.pods_dir.join(uid), &Mappings::starting_at(first))
-                    .map_err(|e| format!("create user namespace: {e}"))?;
+                    .ok_or(AllocateError::Exhausted)?;
+                write_mappings(&self.pods_dir.join(uid), &Mappings::starting_at(first))
+                    .map_err(AllocateError::Write)?;
                 used.insert(uid.into(), first);
                 first
             }
@@ -113,7 +122,7 @@ impl UserIds {
 }
 
 /// On the disk before the pod runs: after a loss of power another pod would get the same ids.
-fn keep(directory: &Path, mappings: &Mappings) -> std::io::Result<()> {
+fn write_mappings(directory: &Path, mappings: &Mappings) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
     let (path, text) = (directory.join(FILE_NAME), serde_json::to_vec(mappings)?);
     Ok(atomic_file::write(&path, text, 0o644)?)
@@ -127,7 +136,7 @@ mod tests {
     fn pods_have_ids_of_their_own_and_keep_them() {
         let directory = tempfile::tempdir().expect("a directory");
         let first = |ids: &UserIds, uid: &str| {
-            let found = ids.of(uid).expect("a range");
+            let found = ids.allocate(uid).expect("a range");
             assert_eq!(found.uids, found.gids);
             found.uids[0].host_id
         };

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use corev1_helpers::{pod_matches_node, pod_tolerates};
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, ResourceRequirements};
 
-use super::{Refusal, Situation, selectors};
+use super::{Refusal, Situation};
 use crate::pod::spec;
 use crate::resources::{amount, requested};
-use crate::tolerations::tolerates;
 
 pub(super) const AFFINITY: &str = "NodeAffinity";
 pub(super) const TAINTS: &str = "TaintToleration";
@@ -25,7 +25,11 @@ pub(super) fn check(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal>
         let message = format!("Predicate {name} failed: node(s) {why}");
         Err(Refusal::new(name, message))
     };
-    if !selectors::choose(pod, situation.node) {
+    if pod
+        .spec
+        .as_ref()
+        .is_some_and(|spec| !pod_matches_node(spec, situation.node))
+    {
         return failed(AFFINITY, "didn't match Pod's node affinity/selector");
     }
     let taken: Vec<&ContainerPort> = others.iter().flat_map(|other| host_ports(other)).collect();
@@ -37,7 +41,7 @@ pub(super) fn check(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal>
     }
     let taints = situation.node.spec.iter();
     let mut taints = taints.flat_map(|s| s.taints.iter().flatten());
-    if taints.any(|taint| taint.effect == "NoExecute" && !tolerates(pod, taint)) {
+    if taints.any(|taint| taint.effect == "NoExecute" && !pod_tolerates(pod, taint)) {
         return failed(TAINTS, "had taints that the pod didn't tolerate");
     }
     Ok(())

@@ -1,11 +1,11 @@
 //! A node that runs short of something takes no more pods, but those that it needs itself. Pure.
 
+use corev1_helpers::pod_tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint};
 
 use super::{Refusal, Situation};
 use crate::pod::spec;
 use crate::resources::{QosClass, qos_class};
-use crate::tolerations::tolerates;
 
 pub(super) const REASON: &str = "Evicted";
 const MEMORY: &str = "MemoryPressure";
@@ -23,7 +23,7 @@ pub(super) fn check(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal>
         effect: "NoSchedule".into(),
         ..Default::default()
     };
-    let spared = || qos_class(pod) != QosClass::BestEffort || tolerates(pod, &memory);
+    let spared = || qos_class(pod) != QosClass::BestEffort || pod_tolerates(pod, &memory);
     if under.is_empty() || spec::is_critical(pod) || under == [MEMORY] && spared() {
         return Ok(());
     }

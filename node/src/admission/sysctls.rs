@@ -95,21 +95,37 @@ impl Pattern {
     }
 }
 
-impl FromStr for Pattern {
-    type Err = String;
+/// An invalid entry of `--allowed-unsafe-sysctls`, in the kubelet's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SysctlPatternError {
+    #[error("sysctl \"{0}\" must have at most {LONGEST} characters and match regex {FORM}")]
+    Malformed(String),
+    #[error("the sysctls \"{0}\" are not known to be namespaced")]
+    NotNamespaced(String),
+}
 
-    fn from_str(given: &str) -> Result<Pattern, String> {
+/// Why a pod may not set a sysctl, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum ForbiddenSysctl {
+    #[error("\"{0}\" not allowlisted")]
+    NotAllowlisted(String),
+    #[error("\"{name}\" not allowed with host {namespace} enabled")]
+    HostNamespace { name: String, namespace: Namespace },
+}
+
+impl FromStr for Pattern {
+    type Err = SysctlPatternError;
+
+    fn from_str(given: &str) -> Result<Pattern, SysctlPatternError> {
         if given.len() > LONGEST || !is_well_formed(given) {
-            return Err(format!(
-                "sysctl \"{given}\" must have at most {LONGEST} characters and match regex {FORM}"
-            ));
+            return Err(SysctlPatternError::Malformed(given.into()));
         }
         let name = normal_name(given);
         let (text, is_prefix) = match name.split_once('*') {
             Some((before, _)) => (before.to_string(), true),
             None => (name, false),
         };
-        let unknown = || format!("the sysctls \"{text}\" are not known to be namespaced");
+        let unknown = || SysctlPatternError::NotNamespaced(text.clone());
         let namespace = namespace(&text).ok_or_else(unknown)?;
         Ok(Pattern {
             text,
@@ -145,9 +161,9 @@ fn is_well_formed(pattern: &str) -> bool {
 pub struct UnsafeSysctls(Vec<Pattern>);
 
 impl FromStr for UnsafeSysctls {
-    type Err = String;
+    type Err = SysctlPatternError;
 
-    fn from_str(text: &str) -> Result<UnsafeSysctls, String> {
+    fn from_str(text: &str) -> Result<UnsafeSysctls, SysctlPatternError> {
         let patterns = text.split(',').filter(|p| !p.is_empty());
         patterns
             .map(str::parse)
@@ -171,21 +187,22 @@ impl Allowlist {
         Allowlist(safe.chain(others.0.iter().cloned()).collect())
     }
 
-    fn check(&self, name: &str, host_network: bool, host_ipc: bool) -> Result<(), String> {
+    fn check(&self, name: &str, host_network: bool, host_ipc: bool) -> Result<(), ForbiddenSysctl> {
         let name = normal_name(name);
         let exact = self.0.iter().find(|p| !p.is_prefix && p.covers(&name));
         let pattern = exact.or_else(|| self.0.iter().find(|p| p.covers(&name)));
         let Some(Pattern { namespace, .. }) = pattern else {
-            return Err(format!("\"{name}\" not allowlisted"));
+            return Err(ForbiddenSysctl::NotAllowlisted(name));
         };
         let shared = match namespace {
             Namespace::Ipc => host_ipc,
             Namespace::Net => host_network,
         };
         if shared {
-            return Err(format!(
-                "\"{name}\" not allowed with host {namespace} enabled"
-            ));
+            return Err(ForbiddenSysctl::HostNamespace {
+                name,
+                namespace: *namespace,
+            });
         }
         Ok(())
     }

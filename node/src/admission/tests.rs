@@ -230,7 +230,7 @@ fn kernel_settings() {
 fn settings_that_nobody_can_allow() {
     let check = |text: &str, expect: &str| {
         let found = text.parse::<UnsafeSysctls>().map(|_| "good".to_string());
-        assert_eq!(found.unwrap_or_else(|e| e), expect, "{text}");
+        assert_eq!(found.unwrap_or_else(|e| e.to_string()), expect, "{text}");
     };
     check("", "good");
     check(

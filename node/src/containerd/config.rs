@@ -4,6 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
+use node_io::find_program;
+
 use super::{ContainerdError, state_dir};
 use crate::images::PAUSE_IMAGE;
 
@@ -16,15 +18,6 @@ const SOCKET_PATH_LIMIT: usize = 107;
 const CAP_SYS_RESOURCE: u32 = 24;
 /// Where the reference CNI plugins are looked for: Debian's place first, then upstream's.
 const CNI_BIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
-/// Where programs are looked for besides `PATH`, which is short under systemd and cron.
-const PROGRAM_DIRS: [&str; 6] = [
-    "/usr/local/sbin",
-    "/usr/local/bin",
-    "/usr/sbin",
-    "/usr/bin",
-    "/sbin",
-    "/bin",
-];
 /// Plugins of containerd that a CRI node has no use for; each costs memory or start time.
 const DISABLED_PLUGINS: [&str; 7] = [
     "io.containerd.internal.v1.opt",
@@ -61,7 +54,7 @@ impl Paths {
             former_state,
             socket: base.join("containerd.sock"),
             log: base.join("containerd.log"),
-            cni_conf_dir: crate::network::cni_conf_dir(&agent),
+            cni_conf_dir: node_network::cni_conf_dir(&agent),
         };
         let longest = format!("{}.ttrpc", paths.socket.display());
         if longest.len() > SOCKET_PATH_LIMIT {
@@ -114,15 +107,6 @@ pub(super) fn installed(
     find_program(program).ok_or(ContainerdError::NotInstalled { program, package })
 }
 
-/// The path of an installed program.
-pub fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .chain(PROGRAM_DIRS.iter().map(PathBuf::from))
-        .map(|dir| dir.join(name))
-        .find(|file| file.is_file())
-}
-
 /// The directory of the CNI plugins.
 pub(crate) fn cni_bin_dir() -> Option<PathBuf> {
     let mut dirs = CNI_BIN_DIRS.iter().map(PathBuf::from);
@@ -158,13 +142,6 @@ fn has_capability(status: &str, bit: u32) -> bool {
         .find_map(|line| line.strip_prefix("CapEff:"))
         .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
         .is_some_and(|mask| mask & (1 << bit) != 0)
-}
-
-/// The `PATH` that containerd gets: its shim and runc lie in sbin directories, which a user's `PATH` may lack.
-pub(super) fn program_path() -> std::ffi::OsString {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).filter(|dir| !dir.as_os_str().is_empty());
-    std::env::join_paths(dirs.chain(PROGRAM_DIRS.iter().map(PathBuf::from))).unwrap_or(path)
 }
 
 fn quoted(path: &Path) -> String {

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use node_io::truncate;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::ContainerdError;
 use super::config::installed;
 use crate::images::NAMESPACE;
-use crate::network::truncate;
 
 /// How much of `ctr`'s error output is passed on.
 const MAX_REASON_BYTES: usize = 500;

@@ -6,6 +6,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use node_io::async_fd;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
@@ -53,13 +54,4 @@ impl DirWatch {
         ready.clear_ready();
         Ok(changes)
     }
-}
-
-/// Makes a descriptor awaitable.
-#[expect(
-    deprecated,
-    reason = "its successor is unsafe; an owned descriptor stays open, which is all that it asks for"
-)]
-pub(super) fn async_fd(fd: OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
-    AsyncFd::new(fd)
 }

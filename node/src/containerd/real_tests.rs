@@ -9,22 +9,19 @@ use std::time::Duration;
 
 use health::Health;
 use k8s_cri::v1 as cri;
+use node_io::Process;
+use node_network::testbed::{self, Namespace, NetworkConfig, missing};
+use node_network::{ServiceCache, ServiceInfo, SliceInfo};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::config::Plugins;
-use super::process::Process;
 use super::{Api, Containerd, ctr, remove_state};
-use crate::config::ProxyMode;
 use crate::container_runtime::Runtime;
 use crate::cri::Cri;
-use crate::dns;
 use crate::images::PAUSE_IMAGE;
-use crate::network::testbed::{Namespace, missing};
-use crate::network::{self, NetworkConfig, ServiceCache, ServiceInfo, SliceInfo};
-use crate::proxy::{self, ProxyConfig, Surroundings};
 
 const IMAGE: &str = "docker.io/library/xebec-example:1";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -41,7 +38,7 @@ fn network_config(agent_dir: &Path) -> NetworkConfig {
         cluster_cidr: "10.42.0.0/16".parse().expect("network"),
         service_cidr: "10.43.0.0/16".parse().expect("network"),
         cluster_dns: "10.43.0.10".parse().expect("address"),
-        cni_results: network::CNI_RESULTS.into(),
+        cni_results: node_network::CNI_RESULTS.into(),
     }
 }
 
@@ -338,7 +335,7 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
 async fn lose_containers(agent_dir: PathBuf) {
     let agent = Agent::start(&agent_dir).await;
     import(&agent).await;
-    network::configure(&network_config(&agent_dir))
+    testbed::configure(&network_config(&agent_dir))
         .await
         .expect("network");
     let pod = run_pod(&agent.cri, "three", &agent_dir).await;
@@ -398,24 +395,16 @@ async fn road(agent_dir: PathBuf) {
     import(&agent).await;
     let stop = CancellationToken::new();
     let cache = Arc::new(ServiceCache::empty());
-    network::configure(&network).await.expect("network");
+    testbed::configure(&network).await.expect("network");
     let cri = agent.cri.clone();
     let mut pods = Vec::new();
     for name in ["one", "two"] {
         pods.push(run_pod(&cri, name, &agent_dir).await);
     }
     services(&cache, &pods);
-    let dns = dns::serve_here(network.cluster_dns, cache.state().snapshot(), stop.clone());
+    let dns = testbed::serve_dns(network.cluster_dns, cache.clone(), stop.clone());
     let dns = tokio::spawn(dns);
-    let proxy = ProxyConfig {
-        mode: ProxyMode::Nftables,
-        node_name: "a".into(),
-        cluster_cidr: network.cluster_cidr,
-        service_cidr: network.service_cidr,
-        cluster_dns: network.cluster_dns,
-    };
-    let around = Surroundings::alone(cache.clone());
-    let proxy = tokio::spawn(proxy::run(proxy, around));
+    let proxy = tokio::spawn(testbed::run_proxy(network, cache));
     // The proxy's first transaction is awaited by asking until somebody answers.
     let answers = exec(
         &cri,

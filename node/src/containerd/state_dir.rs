@@ -12,11 +12,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
+use node_io::{processes, same_file};
 use sha2::{Digest, Sha256};
 
 use super::ContainerdError;
 use super::config::Paths;
-use super::process::{processes, same_file};
 use crate::volumes;
 
 const PARENT: &str = "/run/xebec";

@@ -5,13 +5,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use node_io::Process;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::api::Api;
 use super::config::{MachineFacts, Plugins, machine_facts, render};
 use super::fingerprint::Fingerprint;
-use super::process::{self, Process};
-use super::{Containerd, ContainerdError, log_file, recovery, state_dir};
+use super::{Containerd, ContainerdError, log_file, process, recovery, state_dir};
 use crate::cri::{Cri, Hold};
 
 /// The first delay before a restart; each further one is twice as long.
@@ -110,7 +110,7 @@ impl Containerd {
             return Some(process);
         }
         // One that does not listen still locks the database, and the next would wait for it for ever.
-        for process in Process::started_with(&self.paths.config) {
+        for process in process::started_with(&self.paths.config) {
             tracing::warn!(pid = process.pid(), "ending a containerd without a socket");
             process.terminate().await;
         }
@@ -149,7 +149,7 @@ impl Containerd {
             // On a full disk the former configuration does, until there is room.
             _ => Fingerprint::default(),
         };
-        let process = Process::spawn(paths, &facts, &fingerprint)?;
+        let process = process::spawn(paths, &facts, &fingerprint)?;
         tracing::info!(pid = process.pid(), socket = %paths.socket.display(), "started containerd");
         Ok((process, fingerprint))
     }

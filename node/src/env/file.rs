@@ -15,11 +15,11 @@ const MAX_BYTES: u64 = 1 << 20;
 const BLANKS: [char; 2] = [' ', '\t'];
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum EnvFileError {
+pub(crate) enum EnvFileError {
     #[error("cannot find the volume {0:?} referenced by FileKeyRef")]
     Volume(String),
     #[error("couldn't parse env file {0:?}: {1}")]
-    Read(String, io::Error),
+    Read(String, #[source] io::Error),
     #[error("couldn't parse env file {path:?}: line {line}: {why}")]
     Syntax {
         path: String,

@@ -1,102 +1,41 @@
-//! Where an answer's `Location` leads, seen from the address that gave it (RFC 3986, 5.2). Pure.
+//! Resolves the `Location` of a redirect against the URL that was requested. Pure.
 
-use super::Target;
+use url::{Position, Url};
+
+use super::{RequestError, Target};
 
 impl Target {
-    /// The next address to ask.
-    pub(super) fn redirected(&self, location: &str) -> Result<Target, String> {
-        let location = location.split('#').next().unwrap_or_default();
-        let mut next = self.clone();
-        let scheme = location.split_once(':').filter(|(scheme, _)| {
-            scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'))
-        });
-        let rest = match scheme {
-            Some((scheme, rest)) => {
-                next.https = match scheme.to_ascii_lowercase().as_str() {
-                    "http" => false,
-                    "https" => true,
-                    other => return Err(format!("unsupported protocol scheme \"{other}\"")),
-                };
-                // The name that the first server was called by is not the next one's.
-                next.headers
-                    .retain(|(name, _)| !name.eq_ignore_ascii_case("host"));
-                rest
-            }
-            None => location,
+    /// The target of the next request.
+    pub(super) fn redirected(&self, location: &str) -> Result<Target, RequestError> {
+        let invalid = |source| RequestError::Location {
+            location: location.into(),
+            source,
         };
-        if let Some(rest) = rest.strip_prefix("//") {
-            let end = rest.find(['/', '?']).unwrap_or(rest.len());
-            let (authority, path) = rest.split_at(end);
-            let bad = || format!("failed to parse Location header \"{location}\": invalid port");
-            (next.host, next.port) = split(authority, next.https).ok_or_else(bad)?;
-            next.path = absolute(path);
-        } else if rest.starts_with('/') {
-            next.path = without_dots(rest);
-        } else if let Some(query) = rest.strip_prefix('?') {
-            let path = self.path.split('?').next().unwrap_or_default();
-            next.path = format!("{path}?{query}");
-        } else if !rest.is_empty() {
-            let path = self.path.split('?').next().unwrap_or_default();
-            let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-            next.path = without_dots(&format!("{folder}/{rest}"));
+        let base = Url::parse(&self.url()).map_err(invalid)?;
+        let url = base.join(location).map_err(invalid)?;
+        let (https, default_port) = match url.scheme() {
+            "http" => (false, 80),
+            "https" => (true, 443),
+            other => return Err(RequestError::Scheme(other.into())),
+        };
+        // `Url` normalizes hosts, and the caller compares this one with the host of the probe.
+        let host = match url.host_str().filter(|_| url.host() != base.host()) {
+            Some(other) => other.trim_matches(['[', ']']).to_string(),
+            None => self.host.clone(),
+        };
+        let mut headers = self.headers.clone();
+        // As in Go's client, a custom Host header survives only a relative redirect.
+        if Url::parse(location).is_ok() {
+            headers.retain(|(name, _)| !name.eq_ignore_ascii_case("host"));
         }
-        Ok(next)
+        Ok(Target {
+            https,
+            host,
+            port: url.port().unwrap_or(default_port),
+            path: url[Position::BeforePath..Position::AfterQuery].to_string(),
+            headers,
+        })
     }
-}
-
-/// Host and port; without a port that of the scheme.
-fn split(authority: &str, https: bool) -> Option<(String, u16)> {
-    let authority = authority.rsplit('@').next().unwrap_or_default();
-    let usual = if https { 443 } else { 80 };
-    let (host, port) = match authority.strip_prefix('[') {
-        Some(rest) => {
-            let (host, port) = rest.split_once(']')?;
-            (host, port.strip_prefix(':'))
-        }
-        None => match authority.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (authority, None),
-        },
-    };
-    let port = match port {
-        None | Some("") => usual,
-        Some(port) => port.parse().ok()?,
-    };
-    Some((host.to_string(), port))
-}
-
-fn absolute(path: &str) -> String {
-    if path.starts_with('/') {
-        without_dots(path)
-    } else {
-        format!("/{path}")
-    }
-}
-
-/// The path with `.` and `..` resolved; a query stays as it is.
-fn without_dots(path: &str) -> String {
-    let end = path.find('?').unwrap_or(path.len());
-    let (path, query) = path.split_at(end);
-    let mut parts: Vec<&str> = Vec::new();
-    let all: Vec<&str> = path.split('/').skip(1).collect();
-    for (index, part) in all.iter().enumerate() {
-        let last = index + 1 == all.len();
-        match *part {
-            "." | ".." => {
-                if *part == ".." {
-                    parts.pop();
-                }
-                if last {
-                    parts.push("");
-                }
-            }
-            part => parts.push(part),
-        }
-    }
-    format!("/{}{query}", parts.join("/"))
 }
 
 #[cfg(test)]
@@ -126,6 +65,7 @@ mod tests {
         check("/x/./y/..", "http://10.0.0.1:8080/x/", 2);
         check("?y=2", "http://10.0.0.1:8080/a/b?y=2", 2);
         check("https://10.0.0.1/login", "https://10.0.0.1:443/login", 1);
+        check("/a b", "http://10.0.0.1:8080/a%20b", 2);
         check("//other:81", "http://other:81/", 2);
         check("http://[::1]:82?q", "http://[::1]:82/?q", 1);
         assert!(from.redirected("ftp://10.0.0.1/").is_err());

@@ -6,7 +6,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
-use crate::quantity;
+use component_helpers::Quantity;
 
 /// Thresholds, each `SIGNAL<QUANTITY` or `SIGNAL<PERCENT%`.
 #[derive(Debug, Clone, PartialEq)]
@@ -86,7 +86,7 @@ impl Amount {
 
     fn parse(text: &str) -> Option<Self> {
         let Some(percent) = text.strip_suffix('%') else {
-            let units = u64::try_from(quantity::parse(text, 1)?).ok()?;
+            let units = u64::try_from(Quantity::parse(text).ok()?.value()).ok()?;
             return (units > 0).then_some(Amount::Units(units));
         };
         let percent: f64 = percent.parse().ok()?;
@@ -96,41 +96,47 @@ impl Amount {
     }
 }
 
-impl FromStr for EvictionHard {
-    type Err = String;
+/// An invalid value of `--eviction-hard`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ThresholdError {
+    #[error("invalid eviction threshold {0:?}, expected SIGNAL<QUANTITY or SIGNAL<PERCENT%")]
+    Syntax(String),
+    #[error("unsupported eviction signal {signal:?}: one of {}", SIGNALS.map(|(name, _)| name).join(", "))]
+    UnsupportedSignal { signal: String },
+    #[error(
+        "eviction threshold {signal}: {value:?} is neither a positive quantity like 100Mi nor a percentage like 5%"
+    )]
+    Value { signal: &'static str, value: String },
+    #[error("duplicate eviction threshold for signal {0}")]
+    Duplicate(&'static str),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for EvictionHard {
+    type Err = ThresholdError;
+
+    fn from_str(text: &str) -> Result<Self, ThresholdError> {
         let parts = text.split(',').filter(|part| !part.trim().is_empty());
         let thresholds: Vec<Threshold> = parts.map(threshold).collect::<Result<_, _>>()?;
         for (index, one) in thresholds.iter().enumerate() {
             if thresholds[..index].iter().any(|t| t.signal == one.signal) {
-                return Err(format!(
-                    "duplicate eviction threshold for signal {}",
-                    one.signal
-                ));
+                return Err(ThresholdError::Duplicate(one.signal));
             }
         }
         Ok(Self(thresholds))
     }
 }
 
-fn threshold(text: &str) -> Result<Threshold, String> {
-    let (signal, amount) = text.split_once('<').ok_or_else(|| {
-        format!("invalid eviction threshold {text:?}, expected SIGNAL<QUANTITY or SIGNAL<PERCENT%")
-    })?;
+fn threshold(text: &str) -> Result<Threshold, ThresholdError> {
+    let (signal, amount) = text
+        .split_once('<')
+        .ok_or_else(|| ThresholdError::Syntax(text.into()))?;
     let known = SIGNALS.iter().find(|(name, _)| *name == signal.trim());
-    let (signal, resource) = known.ok_or_else(|| {
-        let names = SIGNALS.map(|(name, _)| name).join(", ");
-        format!(
-            "unsupported eviction signal {:?}: one of {names}",
-            signal.trim()
-        )
+    let (signal, resource) = known.ok_or_else(|| ThresholdError::UnsupportedSignal {
+        signal: signal.trim().into(),
     })?;
-    let amount = Amount::parse(amount.trim()).ok_or_else(|| {
-        format!(
-            "eviction threshold {signal}: {:?} is neither a positive quantity like 100Mi nor a share like 5%",
-            amount.trim()
-        )
+    let amount = Amount::parse(amount.trim()).ok_or_else(|| ThresholdError::Value {
+        signal,
+        value: amount.trim().into(),
     })?;
     Ok(Threshold {
         signal,
@@ -157,7 +163,7 @@ mod tests {
     use super::*;
 
     fn refused(text: &str) -> String {
-        text.parse::<EvictionHard>().expect_err(text)
+        text.parse::<EvictionHard>().expect_err(text).to_string()
     }
 
     #[test]

@@ -12,18 +12,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
+use node_io::WatchBackoff;
+use node_network::LocalNode;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::key::{self, NameTaken, NodeKey};
-use super::own::OwnNode;
-use crate::api::{self, WatchBackoff};
 use crate::config::{AgentConfig, NodeTaint};
 use crate::enroll::settings;
 use crate::error::AgentError;
-use crate::self_fence;
 use crate::tasks::Tasks;
+use crate::{api, self_fence};
 
 const RETRY: Duration = Duration::from_secs(1);
 /// The Node is read this often even if its watch says nothing.
@@ -125,7 +125,7 @@ pub(crate) struct Registrar {
     pub(crate) state: watch::Sender<Registration>,
     /// The Node as it was last seen; only its name before that.
     pub(crate) seen: watch::Sender<Arc<Node>>,
-    pub(crate) own: watch::Sender<OwnNode>,
+    pub(crate) own: watch::Sender<LocalNode>,
 }
 
 impl Registrar {
@@ -148,7 +148,7 @@ impl Registrar {
             labelled: Mutex::default(),
             state: watch::Sender::new(Registration::Pending),
             seen: watch::Sender::new(Arc::new(unseen)),
-            own: watch::Sender::new(OwnNode::load(&config.data_dir)),
+            own: watch::Sender::new(LocalNode::load(&config.data_dir)),
             config,
         }
     }

@@ -49,18 +49,10 @@ impl Backoff {
     }
 }
 
-/// A duration as Kubernetes' messages show it: `10s`, `1m20s`, `5m0s`.
-pub(crate) fn format_duration(d: SignedDuration) -> String {
-    let seconds = d.as_secs();
-    match (seconds / 3600, (seconds / 60) % 60, seconds % 60) {
-        (0, 0, s) => format!("{s}s"),
-        (0, m, s) => format!("{m}m{s}s"),
-        (h, m, s) => format!("{h}h{m}m{s}s"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use component_helpers::format_duration;
+
     use super::*;
 
     fn at(seconds: i64) -> Timestamp {

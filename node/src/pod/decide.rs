@@ -5,12 +5,12 @@
 
 use std::collections::HashMap;
 
+use component_helpers::format_duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use k8s_openapi::jiff;
 
 use super::actions::{Action, KillReason};
-use super::backoff::format_duration;
 use super::observed::{Container, Observed, Sandbox, State, Waiting};
 use super::{containers, ephemeral, init, spec};
 

@@ -11,6 +11,7 @@ use k8s_openapi::jiff;
 use super::actions::{Action, KillReason};
 use super::backoff::Backoff;
 use super::ephemeral;
+use super::error::ConfigError;
 use super::images::Images;
 use super::mounts::{self, Mounts};
 use super::observed::{State, Waiting};
@@ -34,6 +35,10 @@ pub(super) struct StartError {
 }
 
 impl StartError {
+    fn config(error: impl std::error::Error) -> StartError {
+        StartError::new("CreateContainerConfigError", error.to_string())
+    }
+
     pub(super) fn new(reason: &str, message: String) -> StartError {
         let waiting = Waiting {
             reason: reason.into(),
@@ -110,7 +115,7 @@ impl Worker {
         let fields = self.shared.fields(pod, self.observed.ready_sandbox());
         let sources = match self.shared.sources(pod).await {
             Ok(sources) => sources,
-            Err(message) => return self.mount_failed(pod, "FailedMount", message),
+            Err(error) => return self.mount_failed(pod, "FailedMount", error.to_string()),
         };
         match self.shared.volumes.set_up(pod, &sources, &fields).await {
             Ok(mounted) => self.mounted = Some(mounted),
@@ -187,8 +192,7 @@ impl Worker {
             }
         };
         let isolation = self.isolate(pod).await;
-        let isolation =
-            isolation.map_err(|why| StartError::new("CreateContainerConfigError", why))?;
+        let isolation = isolation.map_err(StartError::config)?;
         let sandbox = self.sandbox_config(pod, attempt, &isolation);
         let log_directory = sandbox.log_directory.clone();
         let images = self.image_volumes(pod, container, sources, &sandbox, &isolation);
@@ -206,8 +210,7 @@ impl Worker {
                 isolation,
             )
             .await;
-        let config =
-            config.map_err(|message| StartError::new("CreateContainerConfigError", message))?;
+        let config = config.map_err(StartError::config)?;
         self.remove_unstarted(&container.name).await?;
         if let Err(error) = mounts::create_log_directory(pod, &container.name) {
             tracing::warn!(%error, "cannot create the log directory");
@@ -247,7 +250,7 @@ impl Worker {
         images: Images,
         restart_count: u32,
         isolation: Isolation,
-    ) -> Result<cri::ContainerConfig, String> {
+    ) -> Result<cri::ContainerConfig, ConfigError> {
         let target_id = self.target_id(pod, &container.name)?;
         let fields = self.shared.fields(pod, self.observed.ready_sandbox());
         let mounted = self.mounted.clone().unwrap_or_default();
@@ -278,7 +281,7 @@ impl Worker {
         let inputs = Inputs {
             image_ref: image.id,
             environment,
-            mounts: mounts.await.map_err(|e| e.to_string())??,
+            mounts: mounts.await??,
             devices,
             groups,
             target_id,
@@ -288,16 +291,16 @@ impl Worker {
             users: isolation.users,
             kernel: self.shared.kernel.clone(),
         };
-        container_config(pod, container, inputs)
+        Ok(container_config(pod, container, inputs)?)
     }
 
     /// The running container whose processes this one shall see.
-    fn target_id(&self, pod: &Pod, name: &str) -> Result<Option<String>, String> {
+    fn target_id(&self, pod: &Pod, name: &str) -> Result<Option<String>, ConfigError> {
         let Some(target) = ephemeral::target(pod, name) else {
             return Ok(None);
         };
         let found = self.observed.latest(target).map(|c| Some(c.id.clone()));
-        found.ok_or_else(|| format!("unable to find target container {target}"))
+        found.ok_or_else(|| ConfigError::TargetNotFound(target.into()))
     }
 
     /// Removes a dead container and its log; true if it is gone.
@@ -346,11 +349,11 @@ impl Worker {
             return Ok(());
         };
         let pod_ip = self.pod_ip(pod);
-        let Err(why) = hooks::run(&self.shared.cri, hook, Some(container), id, &pod_ip).await
+        let Err(error) = hooks::run(&self.shared.cri, hook, Some(container), id, &pod_ip).await
         else {
             return Ok(());
         };
-        tracing::info!(why, container = container.name, "postStart hook failed");
+        tracing::info!(%error, container = container.name, "postStart hook failed");
         self.shared.recorder.warning(
             pod,
             Some(&container.name),

@@ -96,8 +96,8 @@ impl Killer<'_> {
         let run = hooks::run(&self.shared.cri, hook, container, id, &self.pod_ip);
         match tokio::time::timeout(limit, run).await {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => {
-                tracing::info!(why, container = name, "preStop hook failed");
+            Ok(Err(error)) => {
+                tracing::info!(%error, container = name, "preStop hook failed");
                 let recorder = &self.shared.recorder;
                 let message = "PreStopHook failed";
                 recorder.warning(self.pod, Some(name), "FailedPreStopHook", message);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 
+use super::error::{MountError, RecursiveReadOnlyError};
 use super::images::Images;
 use super::{nested_mounts, spec};
 use crate::container_config::termination_message_path;
@@ -32,24 +33,25 @@ pub(super) struct Mounts<'a> {
     pub(super) users: &'a cri::UserNamespace,
 }
 
-/// Whether the mount and all below it shall be read-only, or why that cannot be (KEP-3857).
-pub(super) fn is_recursive_read_only(mount: &VolumeMount, able: bool) -> Result<bool, String> {
+/// Whether the mount and all mounts below it are to be read-only (KEP-3857).
+pub(super) fn is_recursive_read_only(
+    mount: &VolumeMount,
+    able: bool,
+) -> Result<bool, RecursiveReadOnlyError> {
     let mode = mount.recursive_read_only.as_deref().unwrap_or("Disabled");
-    let wanted = format!(
-        "volume \"{}\" requested recursive read-only mode",
-        mount.name
-    );
+    let volume = || mount.name.clone();
     let propagation = mount.mount_propagation.as_deref().unwrap_or("None");
     match mode {
         "Disabled" => Ok(false),
-        _ if mount.read_only != Some(true) => Err(format!("{wanted}, but it is not read-only")),
-        _ if propagation != "None" => Err(format!(
-            "{wanted}, but it is not compatible with propagation \"{propagation}\""
-        )),
+        _ if mount.read_only != Some(true) => Err(RecursiveReadOnlyError::NotReadOnly(volume())),
+        _ if propagation != "None" => Err(RecursiveReadOnlyError::Propagation {
+            volume: volume(),
+            propagation: propagation.into(),
+        }),
         "IfPossible" => Ok(able),
         "Enabled" if able => Ok(true),
-        "Enabled" => Err(format!("{wanted}, but it is not supported by the runtime")),
-        mode => Err(format!("unknown recursive read-only mode \"{mode}\"")),
+        "Enabled" => Err(RecursiveReadOnlyError::Unsupported(volume())),
+        mode => Err(RecursiveReadOnlyError::UnknownMode(mode.into())),
     }
 }
 
@@ -72,12 +74,10 @@ fn by_runtime(
     mount: &VolumeMount,
     image: &cri::ImageSpec,
     subpath: Option<String>,
-) -> Result<cri::Mount, String> {
+) -> Result<cri::Mount, MountError> {
     if let Some(subpath) = subpath {
-        let name = &mount.name;
-        return Err(format!(
-            "the runtime cannot mount the subPath \"{subpath}\" of the image volume \"{name}\""
-        ));
+        let volume = mount.name.clone();
+        return Err(MountError::ImageSubPath { subpath, volume });
     }
     Ok(cri::Mount {
         container_path: container_path(mount),
@@ -91,20 +91,18 @@ fn by_runtime(
 pub(super) fn devices(
     container: &Container,
     mounted: &Mounted,
-) -> Result<Vec<cri::Device>, String> {
+) -> Result<Vec<cri::Device>, MountError> {
     let all = container.volume_devices.iter().flatten();
     let device = |wanted: &VolumeDevice| {
         let (name, path) = (&wanted.name, &wanted.device_path);
         if !path.starts_with('/') {
-            return Err(format!(
-                "error DevicePath `{path}` must be an absolute path"
-            ));
+            return Err(MountError::RelativeDevicePath(path.clone()));
         }
         let found = mounted.paths.get(name);
         let found = found.filter(|_| mounted.devices.contains(name));
-        let found = found.ok_or_else(|| {
-            let container = &container.name;
-            format!("cannot find volume \"{name}\" to pass into container \"{container}\"")
+        let found = found.ok_or_else(|| MountError::DeviceNotFound {
+            volume: name.clone(),
+            container: container.name.clone(),
         })?;
         let is_read_only = mounted.read_only.contains(name);
         Ok(cri::Device {
@@ -117,8 +115,8 @@ pub(super) fn devices(
 }
 
 impl Mounts<'_> {
-    /// All mounts in order, or why one cannot be made. Touches the disk: not for a runtime thread.
-    pub(super) fn prepare(&self) -> Result<Vec<cri::Mount>, String> {
+    /// All mounts in order. Touches the disk: not for a runtime thread.
+    pub(super) fn prepare(&self) -> Result<Vec<cri::Mount>, MountError> {
         let mut mounts = Vec::new();
         for (index, mount) in self.container.volume_mounts.iter().flatten().enumerate() {
             mounts.push(self.volume(index, mount)?);
@@ -137,27 +135,30 @@ impl Mounts<'_> {
     }
 
     /// `mounts` are those of the container's volumes, in their order.
-    fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), String> {
+    fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), MountError> {
         let volumes = spec::volumes(self.pod);
         for (asked, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
             let name = &asked.name;
             if volumes.iter().any(|v| v.name == *name && is_content(v)) {
-                nested_mounts::make_mount_points(outer, mounts).map_err(|error| {
-                    format!("unable to create nested volume mountpoints in \"{name}\": {error}")
+                nested_mounts::make_mount_points(outer, mounts).map_err(|source| {
+                    MountError::NestedMountPoints {
+                        volume: name.clone(),
+                        source,
+                    }
                 })?;
             }
         }
         Ok(())
     }
 
-    fn volume(&self, index: usize, mount: &VolumeMount) -> Result<cri::Mount, String> {
+    fn volume(&self, index: usize, mount: &VolumeMount) -> Result<cri::Mount, MountError> {
         let subpath = self.subpath(mount)?;
         let mut path = match self.images.get(&mount.name) {
             Some(ImageSource::Mounted(path)) => path,
             Some(ImageSource::Runtime(image)) => return by_runtime(mount, image, subpath),
             None => {
                 let volume = self.mounted.paths.get(&mount.name);
-                volume.ok_or_else(|| format!("volume \"{}\" is not mounted", mount.name))?
+                volume.ok_or_else(|| MountError::NotMounted(mount.name.clone()))?
             }
         }
         .clone();
@@ -167,15 +168,15 @@ impl Mounts<'_> {
                 .join("volume-subpaths")
                 .join(&mount.name)
                 .join(&self.container.name);
-            path = bind_subpath(&path, &subpath, &place.join(index.to_string()))?;
+            path = bind_subpath(&path, &subpath, &place.join(index.to_string()))
+                .map_err(|error| MountError::Volume(error.into()))?;
         }
         let propagation = match mount.mount_propagation.as_deref() {
             Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
             Some("Bidirectional") => cri::MountPropagation::PropagationBidirectional,
             _ => cri::MountPropagation::PropagationPrivate,
         };
-        let recursive = is_recursive_read_only(mount, self.recursive_read_only)
-            .map_err(|why| format!("failed to resolve recursive read-only mode: {why}"))?;
+        let recursive = is_recursive_read_only(mount, self.recursive_read_only)?;
         let definition = spec::volumes(self.pod)
             .iter()
             .find(|v| v.name == mount.name);
@@ -189,7 +190,7 @@ impl Mounts<'_> {
             }
         };
         if propagation != cri::MountPropagation::PropagationPrivate {
-            share(&path)?;
+            share(&path).map_err(|error| MountError::Volume(error.into()))?;
         }
         Ok(cri::Mount {
             container_path: container_path(mount),
@@ -203,7 +204,7 @@ impl Mounts<'_> {
         })
     }
 
-    fn subpath(&self, mount: &VolumeMount) -> Result<Option<String>, String> {
+    fn subpath(&self, mount: &VolumeMount) -> Result<Option<String>, MountError> {
         let expression = mount.sub_path_expr.as_deref().filter(|e| !e.is_empty());
         let plain = mount.sub_path.clone().filter(|s| !s.is_empty());
         let subpath = match expression {
@@ -221,28 +222,29 @@ impl Mounts<'_> {
                 };
                 let expanded = expand(expression, lookup);
                 if missing.get() {
-                    return Err(format!("missing value for subPathExpr \"{expression}\""));
+                    return Err(MountError::SubPathExpr(expression.into()));
                 }
                 Some(expanded)
             }
             None => plain,
         };
         match subpath {
-            Some(path) if path.starts_with('/') => Err(format!(
-                "error SubPath `{path}` must not be an absolute path"
-            )),
-            Some(path) if path.split('/').any(|p| p == "..") => Err(format!(
-                "unable to provision SubPath `{path}`: must not contain '..'"
-            )),
+            Some(path) if path.starts_with('/') => Err(MountError::AbsoluteSubPath(path)),
+            Some(path) if path.split('/').any(|p| p == "..") => {
+                Err(MountError::SubPathBacksteps(path))
+            }
             other => Ok(other),
         }
     }
 
-    fn hosts(&self) -> Result<cri::Mount, String> {
+    fn hosts(&self) -> Result<cri::Mount, MountError> {
         let host = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = resolv::hosts_file(self.pod, self.pod_ips, &host, self.cluster_domain);
         let path = self.pod_dir.join("etc-hosts");
-        write_if_changed(&path, &text, 0o644)?;
+        write_if_changed(&path, &text, 0o644).map_err(|source| MountError::Write {
+            path: path.clone(),
+            source,
+        })?;
         Ok(cri::Mount {
             container_path: "/etc/hosts".into(),
             host_path: path.display().to_string(),
@@ -250,13 +252,16 @@ impl Mounts<'_> {
         })
     }
 
-    fn termination_log(&self) -> Result<cri::Mount, String> {
+    fn termination_log(&self) -> Result<cri::Mount, MountError> {
         let directory = self.pod_dir.join("containers").join(&self.container.name);
-        std::fs::create_dir_all(&directory).map_err(|e| e.to_string())?;
+
         let path = directory.join(format!("termination-{}", self.restart_count));
         // A left-over of a failed start must not speak for this one.
         let _ = std::fs::remove_file(&path);
-        write_if_changed(&path, "", 0o666)?;
+        write_if_changed(&path, "", 0o666).map_err(|source| MountError::Write {
+            path: path.clone(),
+            source,
+        })?;
         Ok(cri::Mount {
             container_path: termination_message_path(self.container).to_string(),
             host_path: path.display().to_string(),
@@ -265,14 +270,14 @@ impl Mounts<'_> {
     }
 }
 
-fn write_if_changed(path: &Path, text: &str, mode: u32) -> Result<(), String> {
+fn write_if_changed(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     if std::fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).map_err(|e| e.to_string())?;
+    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
     // Written in place: running containers have this very file mounted.
-    std::fs::write(path, text).map_err(|e| e.to_string())?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).map_err(|e| e.to_string())
+    std::fs::write(path, text)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
 }
 
 /// The containers' log directory, which the runtime expects to exist.
@@ -296,7 +301,7 @@ mod tests {
                 .expect("an object")
                 .extend(more.as_object().expect("an object").clone());
             let mount: VolumeMount = serde_json::from_value(mount).expect("a mount");
-            let found = is_recursive_read_only(&mount, able);
+            let found = is_recursive_read_only(&mount, able).map_err(|e| e.to_string());
             let wanted = "volume \"v\" requested recursive read-only mode, but it is not";
             let expect = expect.map_err(|why| format!("{wanted} {why}"));
             assert_eq!(found, expect, "{more}");

@@ -10,6 +10,7 @@ use super::actions::{Action, KillReason};
 use super::decide::kill;
 use super::observed::{Container, Observed, Resize};
 use super::spec;
+use crate::error::aggregate;
 use crate::resources::{Amounts, amounts};
 
 /// Condition: the definition's resources are not the pod's yet.
@@ -100,32 +101,49 @@ impl MemoryLimit {
     }
 }
 
-/// Memory limits that would get smaller than what is used already, as the kubelet says it.
-fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result<(), String> {
+/// Why a resize was not applied, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum ResizeError {
+    #[error("unable to read memory usage for pod \"{pod}\"")]
+    Stats { pod: String, source: tonic::Status },
+    #[error("cannot decrease memory limits: {}", aggregate(.0))]
+    Memory(Vec<MemoryError>),
+    #[error("{}", .0.message())]
+    Runtime(tonic::Status),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum MemoryError {
+    #[error("attempting to set pod memory limit ({limit}) below current usage ({used})")]
+    Pod { limit: i64, used: i64 },
+    #[error(
+        "attempting to set container \"{name}\" memory limit ({limit}) below current usage ({used})"
+    )]
+    Container { name: String, limit: i64, used: i64 },
+    #[error("missing container \"{0}\" memory usage")]
+    MissingUsage(String),
+}
+
+/// Rejects memory limits that would drop below the current usage.
+fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result<(), ResizeError> {
     let mut errors = Vec::new();
     let MemoryLimit { limit, used, .. } = *pod;
     if let Some(used) = used.filter(|used| pod.shrinks() && *used >= limit) {
-        errors.push(format!(
-            "attempting to set pod memory limit ({limit}) below current usage ({used})"
-        ));
+        errors.push(MemoryError::Pod { limit, used });
     }
     for (name, one) in containers.iter().filter(|(_, one)| one.shrinks()) {
-        let limit = one.limit;
+        let (name, limit) = ((*name).to_string(), one.limit);
         match one.used {
-            None => errors.push(format!("missing container \"{name}\" memory usage")),
-            Some(used) if used >= limit => errors.push(format!(
-                "attempting to set container \"{name}\" memory limit ({limit}) below current usage ({used})"
-            )),
+            None => errors.push(MemoryError::MissingUsage(name)),
+            Some(used) if used >= limit => {
+                errors.push(MemoryError::Container { name, limit, used })
+            }
             Some(_) => {}
         }
     }
-    match errors.as_slice() {
-        [] => Ok(()),
-        [one] => Err(format!("cannot decrease memory limits: {one}")),
-        many => Err(format!(
-            "cannot decrease memory limits: [{}]",
-            many.join(", ")
-        )),
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(ResizeError::Memory(errors)),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::abilities::Handler;
 use crate::pull::describe;
 use crate::resolv::ClusterDns;
 use crate::sandbox_config::{self, Given};
-use crate::{api, dns, user_ids};
+use crate::{api, user_ids};
 
 /// The same for a pod's sandbox and all its containers.
 #[derive(Debug, Clone)]
@@ -23,9 +23,38 @@ pub(super) struct Isolation {
     pub(super) able: Handler,
 }
 
+/// Why a pod's RuntimeClass or user namespace cannot be applied, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum IsolationError {
+    #[error("runtimeclass.node.k8s.io \"{0}\" not found")]
+    RuntimeClassNotFound(String),
+    #[error("failed to lookup RuntimeClass {name}: {}", api::message(source))]
+    RuntimeClassLookup {
+        name: String,
+        source: Box<kube::Error>,
+    },
+    #[error("{}", no_user_namespaces(.0))]
+    NoUserNamespaces(String),
+    #[error(
+        "{}: the handler \"{handler}\" is not known",
+        no_user_namespaces(handler)
+    )]
+    UnknownHandler { handler: String },
+    #[error(transparent)]
+    UserIds(#[from] user_ids::AllocateError),
+}
+
+fn no_user_namespaces(handler: &str) -> String {
+    let who = match handler {
+        "" => "runtime".to_string(),
+        _ => format!("RuntimeClass handler \"{handler}\""),
+    };
+    format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces")
+}
+
 impl Worker {
     /// How the pod is kept apart, or why that cannot be: then nothing of it may start.
-    pub(super) async fn isolate(&mut self, pod: &Pod) -> Result<Isolation, String> {
+    pub(super) async fn isolate(&mut self, pod: &Pod) -> Result<Isolation, IsolationError> {
         if let Some(known) = &self.isolation {
             return Ok(known.clone());
         }
@@ -33,7 +62,7 @@ impl Worker {
         let found = self.shared.abilities.read().handlers.get(&handler).copied();
         let users = if spec::wants_own_users(pod) {
             own_users_possible(&handler, found)?;
-            self.shared.user_ids.of(spec::uid(pod))?
+            self.shared.user_ids.allocate(spec::uid(pod))?
         } else {
             user_ids::of_node()
         };
@@ -48,7 +77,7 @@ impl Worker {
         Ok(isolation)
     }
 
-    async fn runtime_handler(&self, pod: &Pod) -> Result<String, String> {
+    async fn runtime_handler(&self, pod: &Pod) -> Result<String, IsolationError> {
         let name = pod.spec.as_ref().and_then(|s| s.runtime_class_name.clone());
         let Some(name) = name.filter(|n| !n.is_empty()) else {
             return Ok(String::new());
@@ -57,10 +86,12 @@ impl Worker {
         let found = classes.get(&name).await;
         found.map(|class| class.handler).map_err(|error| {
             if api::is_not_found(&error) {
-                format!("runtimeclass.node.k8s.io \"{name}\" not found")
+                IsolationError::RuntimeClassNotFound(name)
             } else {
-                let why = api::message(&error);
-                format!("failed to lookup RuntimeClass {name}: {why}")
+                IsolationError::RuntimeClassLookup {
+                    name,
+                    source: Box::new(error),
+                }
             }
         })
     }
@@ -74,7 +105,7 @@ impl Worker {
         }
         let isolation = match self.isolate(pod).await {
             Ok(isolation) => isolation,
-            Err(why) => return self.no_sandbox(pod, &why),
+            Err(error) => return self.no_sandbox(pod, &error.to_string()),
         };
         self.shared.cgroups.create_pod(pod);
         self.shared.weigh_classes();
@@ -107,7 +138,7 @@ impl Worker {
         isolation: &Isolation,
     ) -> cri::PodSandboxConfig {
         // The host may have moved to another network since the last pod.
-        let host = std::fs::read_to_string(dns::host_resolv_conf()).unwrap_or_default();
+        let host = std::fs::read_to_string(node_network::host_resolv_conf()).unwrap_or_default();
         let given = Given {
             dns: &ClusterDns {
                 host,
@@ -120,22 +151,15 @@ impl Worker {
     }
 }
 
-/// In the kubelet's words. Without ids of its own the pod would run as the node's root.
-fn own_users_possible(handler: &str, able: Option<Handler>) -> Result<(), String> {
-    if able.is_some_and(|able| able.user_namespaces) {
-        return Ok(());
+/// Without ids of its own the pod would run as the node's root.
+fn own_users_possible(handler: &str, able: Option<Handler>) -> Result<(), IsolationError> {
+    match able {
+        Some(able) if able.user_namespaces => Ok(()),
+        Some(_) => Err(IsolationError::NoUserNamespaces(handler.into())),
+        None => Err(IsolationError::UnknownHandler {
+            handler: handler.into(),
+        }),
     }
-    let who = if handler.is_empty() {
-        "runtime".to_string()
-    } else {
-        format!("RuntimeClass handler \"{handler}\"")
-    };
-    let message =
-        format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces");
-    Err(match able {
-        Some(_) => message,
-        None => format!("{message}: the handler \"{handler}\" is not known"),
-    })
 }
 
 #[cfg(test)]
@@ -149,7 +173,7 @@ mod tests {
                 user_namespaces,
                 ..Default::default()
             });
-            let found = own_users_possible(handler, able);
+            let found = own_users_possible(handler, able).map_err(|e| e.to_string());
             assert_eq!(found, expect.map_err(str::to_string));
         };
         check("", Some(true), Ok(()));

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+pub(crate) use corev1_helpers::is_sidecar;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
@@ -127,11 +128,6 @@ pub(crate) fn is_critical(pod: &Pod) -> bool {
 /// Whether the pod's users shall not be the node's.
 pub(crate) fn wants_own_users(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|s| s.host_users) == Some(false)
-}
-
-/// Whether an init container runs beside the ordinary ones (KEP-753).
-pub(crate) fn is_sidecar(container: &core::Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
 }
 
 /// Whether the pod's own policy or the container's (KEP-5307) starts it again after `exit_code`.

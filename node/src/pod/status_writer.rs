@@ -9,6 +9,7 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Map, Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 use super::conditions::OWNED;
 use super::spec;
@@ -53,7 +54,7 @@ impl StatusWriter {
         StatusWriter {
             latest,
             first,
-            task: tokio::spawn(task.run(statuses)),
+            task: tokio::spawn(task.run(statuses).in_current_span()),
         }
     }
 
@@ -134,7 +135,7 @@ impl Task {
                     }
                     Ok(false) => return,
                     Err(error) => {
-                        tracing::debug!(%error, pod = self.name, "cannot write the pod's status");
+                        tracing::debug!(%error,  "cannot write the pod's status");
                         tokio::select! {
                             () = tokio::time::sleep(retry) => {}
                             changed = statuses.changed(), if !closed => closed = changed.is_err(),

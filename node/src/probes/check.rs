@@ -99,7 +99,7 @@ fn timed_out(status: &tonic::Status, is_late: bool) -> bool {
 }
 
 async fn http(target: &Target, limit: Duration) -> Outcome {
-    match target.follow(USER_AGENT, limit).await {
+    match target.get_following_redirects(USER_AGENT, limit).await {
         Ok(answer) if (200..300).contains(&answer.status) => Outcome::Success,
         Ok(answer) if (300..400).contains(&answer.status) => Outcome::Warning(format!(
             "Probe terminated redirects, Response body: {}",
@@ -109,7 +109,7 @@ async fn http(target: &Target, limit: Duration) -> Outcome {
             "HTTP probe failed with statuscode: {}",
             answer.status
         )),
-        Err(why) => Outcome::Failure(why),
+        Err(error) => Outcome::Failure(error.to_string()),
     }
 }
 
@@ -127,7 +127,7 @@ async fn grpc(host: &str, port: u16, service: String, limit: Duration) -> Outcom
         Ok(Ok(false)) => {
             Outcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())
         }
-        Ok(Err(why)) => Outcome::Failure(why),
+        Ok(Err(error)) => Outcome::Failure(error.to_string()),
         Err(_) => Outcome::Failure(format!(
             "timeout: failed to connect service \"{host}:{port}\" within {limit:?}"
         )),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use component_helpers::format_duration;
 use jiff::SignedDuration;
 use k8s_openapi::jiff;
 use serde_json::{Map, Value, json};
@@ -11,7 +12,6 @@ use serde_json::{Map, Value, json};
 use super::{Context, auth};
 use crate::cgroups::Driver;
 use crate::config::{AgentConfig, Pem};
-use crate::pod::backoff::format_duration;
 use crate::{cri, log_rotation, node};
 
 /// Answers `GET /configz`.

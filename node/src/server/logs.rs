@@ -29,6 +29,29 @@ pub(super) struct LogQuery {
     stream: Option<String>,
 }
 
+/// A query parameter that does not parse.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid {name} \"{value}\"")]
+struct InvalidParameter {
+    name: &'static str,
+    value: String,
+}
+
+/// Why a container has no log to show, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum NoLogError {
+    #[error("container \"{container}\" in pod \"{pod}\" is not available")]
+    NotAvailable { container: String, pod: String },
+    #[error("previous terminated container \"{container}\" in pod \"{pod}\" not found")]
+    NoPrevious { container: String, pod: String },
+    #[error("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}")]
+    Waiting {
+        container: String,
+        pod: String,
+        reason: String,
+    },
+}
+
 fn flag(value: &Option<String>) -> bool {
     value
         .as_deref()
@@ -36,15 +59,17 @@ fn flag(value: &Option<String>) -> bool {
 }
 
 impl LogQuery {
-    fn options(&self, now: Timestamp) -> Result<Options, String> {
-        let number =
-            |value: &Option<String>, name: &str| match value.as_deref().filter(|v| !v.is_empty()) {
-                None => Ok(None),
-                Some(text) => text
-                    .parse::<i64>()
-                    .map(Some)
-                    .map_err(|_| format!("invalid {name} \"{text}\"")),
-            };
+    fn options(&self, now: Timestamp) -> Result<Options, InvalidParameter> {
+        let number = |value: &Option<String>, name: &'static str| match value
+            .as_deref()
+            .filter(|v| !v.is_empty())
+        {
+            None => Ok(None),
+            Some(text) => text.parse::<i64>().map(Some).map_err(|_| InvalidParameter {
+                name,
+                value: text.into(),
+            }),
+        };
         let since = match (
             number(&self.since_seconds, "sinceSeconds")?,
             self.since_time.as_deref(),
@@ -53,10 +78,12 @@ impl LogQuery {
                 let since = now.checked_sub(SignedDuration::from_secs(seconds));
                 Some(since.unwrap_or(Timestamp::MIN))
             }
-            (None, Some(text)) if !text.is_empty() => Some(
-                text.parse()
-                    .map_err(|_| format!("invalid sinceTime \"{text}\""))?,
-            ),
+            (None, Some(text)) if !text.is_empty() => {
+                Some(text.parse().map_err(|_| InvalidParameter {
+                    name: "sinceTime",
+                    value: text.into(),
+                })?)
+            }
             _ => None,
         };
         let positive = |value: Option<i64>| value.map(|v| u64::try_from(v).unwrap_or(0));
@@ -89,7 +116,8 @@ pub(super) async fn handle(
     };
     let options = match query.options(Timestamp::now()) {
         Ok(options) => options,
-        Err(message) => {
+        Err(error) => {
+            let message = error.to_string();
             return refuse(
                 StatusCode::BAD_REQUEST,
                 format!("{{\"message\": {message:?}}}"),
@@ -104,7 +132,7 @@ pub(super) async fn handle(
     }
     let id = match container_id(&found, &container, flag(&query.previous)) {
         Ok(id) => id,
-        Err(message) => return refuse(StatusCode::BAD_REQUEST, message),
+        Err(error) => return refuse(StatusCode::BAD_REQUEST, error.to_string()),
     };
     let status = match context.shared.cri.container_status(&id).await {
         Ok(Some(status)) => status,
@@ -138,7 +166,7 @@ pub(super) async fn handle(
 }
 
 /// The id of the container whose log is meant: by the pod's status, as the kubelet decides it.
-fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, String> {
+fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, NoLogError> {
     let status = pod.status.as_ref();
     let statuses = status.into_iter().flat_map(|s| {
         s.container_statuses
@@ -147,14 +175,9 @@ fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, St
             .chain(s.init_container_statuses.iter().flatten())
             .chain(s.ephemeral_container_statuses.iter().flatten())
     });
-    let name = spec::name(pod);
-    let waiting = |reason: &str| {
-        format!("container \"{container}\" in pod \"{name}\" is waiting to start: {reason}")
-    };
+    let (container, pod) = (container.to_string(), spec::name(pod).to_string());
     let Some(found) = statuses.into_iter().find(|s| s.name == container) else {
-        return Err(format!(
-            "container \"{container}\" in pod \"{name}\" is not available"
-        ));
+        return Err(NoLogError::NotAvailable { container, pod });
     };
     let last = found
         .last_state
@@ -162,20 +185,25 @@ fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, St
         .and_then(|s| s.terminated.as_ref())
         .and_then(|t| t.container_id.as_deref());
     if previous {
-        let missing =
-            || format!("previous terminated container \"{container}\" in pod \"{name}\" not found");
-        return last.map(plain_id).ok_or_else(missing);
+        return last
+            .map(plain_id)
+            .ok_or(NoLogError::NoPrevious { container, pod });
     }
     present_id(found, last).map(plain_id).ok_or_else(|| {
-        let reason = found.state.as_ref().and_then(|s| s.waiting.as_ref()).and_then(|w| w.reason.as_deref());
-        match reason {
-            Some("ErrImagePull") => {
-                format!("container \"{container}\" in pod \"{name}\" is waiting to start: image can't be pulled")
-            }
-            Some("ImagePullBackOff") => {
-                format!("container \"{container}\" in pod \"{name}\" is waiting to start: trying and failing to pull image")
-            }
-            reason => waiting(reason.unwrap_or("ContainerCreating")),
+        let reason = found
+            .state
+            .as_ref()
+            .and_then(|s| s.waiting.as_ref())
+            .and_then(|w| w.reason.as_deref());
+        let reason = match reason {
+            Some("ErrImagePull") => "image can't be pulled",
+            Some("ImagePullBackOff") => "trying and failing to pull image",
+            reason => reason.unwrap_or("ContainerCreating"),
+        };
+        NoLogError::Waiting {
+            container,
+            pod,
+            reason: reason.into(),
         }
     })
 }
@@ -207,7 +235,7 @@ mod tests {
             {"name": "c", "containerID": "containerd://now", "state": state, "lastState": last, "image": "", "imageID": "",
              "ready": false, "restartCount": 0}]}}))
         .expect("a pod");
-        let got = container_id(&pod, "c", previous);
+        let got = container_id(&pod, "c", previous).map_err(|e| e.to_string());
         assert_eq!(got, expect.map(str::to_string).map_err(str::to_string));
     }
 

@@ -21,21 +21,32 @@ pub(super) const PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "v4.base64.channel
 /// The most ports of one connection: in base64's form a channel is a single letter.
 const MAX_PORTS: usize = 32;
 
+/// An invalid `port` parameter.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PortsError {
+    #[error("unable to parse \"{0}\" as a port")]
+    Invalid(String),
+    #[error("query parameter \"port\" is required")]
+    Missing,
+    #[error("one connection forwards {MAX_PORTS} ports at most")]
+    TooMany,
+}
+
 /// The ports that a query names: `port=80&port=81` or `port=80,81`.
-pub(super) fn asked(query: &str) -> Result<Vec<u16>, String> {
+pub(super) fn from_query(query: &str) -> Result<Vec<u16>, PortsError> {
     let mut ports = Vec::new();
     for (_, value) in form(query).iter().filter(|(name, _)| name == "port") {
         for text in value.split(',') {
             match text.parse() {
                 Ok(port) if port > 0 => ports.push(port),
-                _ => return Err(format!("unable to parse \"{value}\" as a port")),
+                _ => return Err(PortsError::Invalid(value.to_string())),
             }
         }
     }
     match ports.len() {
-        0 => Err("query parameter \"port\" is required".into()),
+        0 => Err(PortsError::Missing),
         1..=MAX_PORTS => Ok(ports),
-        _ => Err(format!("one connection forwards {MAX_PORTS} ports at most")),
+        _ => Err(PortsError::TooMany),
     }
 }
 
@@ -162,11 +173,11 @@ mod tests {
 
     #[test]
     fn queries_name_ports() {
-        assert_eq!(asked("port=80&port=81%2C82&x=1"), Ok(vec![80, 81, 82]));
+        assert_eq!(from_query("port=80&port=81%2C82&x=1"), Ok(vec![80, 81, 82]));
         for query in ["", "port=", "port=0", "port=70000", "ports=80"] {
-            assert!(asked(query).is_err(), "{query}");
+            assert!(from_query(query).is_err(), "{query}");
         }
         let many = "port=1&".repeat(MAX_PORTS + 1);
-        assert!(asked(&many).is_err());
+        assert!(from_query(&many).is_err());
     }
 }

@@ -109,9 +109,9 @@ pub(super) async fn port_forward(
     // Without channels of its own the connection is SPDY's.
     let channels = Protocol::named(selected);
     let query = parts.uri.query().unwrap_or_default();
-    let ports = match channels.map_or(Ok(Vec::new()), |_| ports::asked(query)) {
+    let ports = match channels.map_or(Ok(Vec::new()), |_| ports::from_query(query)) {
         Ok(ports) => ports,
-        Err(message) => return refuse(StatusCode::BAD_REQUEST, message),
+        Err(error) => return refuse(StatusCode::BAD_REQUEST, error.to_string()),
     };
     let runtime = match streams::upgrade(&url, &[PORT_FORWARD.to_string()]).await {
         Ok(upgraded) => upgraded.stream,

@@ -9,7 +9,7 @@ use k8s_openapi::jiff;
 
 use super::super::spec;
 use super::super::worker::Worker;
-use super::{IN_PROGRESS, MemoryLimit, PENDING, check_memory, event, outdated};
+use super::{IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, outdated};
 use crate::allocation::with;
 use crate::container_resources::linux_resources;
 use crate::labels;
@@ -97,7 +97,10 @@ impl Worker {
 
     /// Tells the runtime of all changed resources that need no restart. True: the status has something to say in any case.
     pub(in crate::pod) async fn resize(&mut self, pod: &Arc<Pod>) -> bool {
-        let result = self.try_resize(pod).await;
+        let result = self
+            .try_resize(pod)
+            .await
+            .map_err(|error| error.to_string());
         if let Err(why) = &result {
             self.resize_at = Some(Timestamp::now() + RETRY);
             if self.observed.resize.error.as_ref() != Some(why) {
@@ -111,7 +114,7 @@ impl Worker {
         true
     }
 
-    async fn try_resize(&self, pod: &Arc<Pod>) -> Result<(), String> {
+    async fn try_resize(&self, pod: &Arc<Pod>) -> Result<(), ResizeError> {
         let before = pod_resources(&with(pod, &self.observed.resize.actuated));
         let after = pod_resources(pod);
         let mut changes = outdated(pod, &self.observed);
@@ -119,11 +122,9 @@ impl Worker {
         let uid = spec::uid(pod);
         let selector = [(labels::POD_UID, uid)];
         let stats = self.shared.cri.list_container_stats(&selector).await;
-        let stats = stats.map_err(|_| {
-            format!(
-                "unable to read memory usage for pod \"{}\"",
-                spec::format_pod(pod)
-            )
+        let stats = stats.map_err(|source| ResizeError::Stats {
+            pod: spec::format_pod(pod),
+            source,
         })?;
         let used: HashMap<&str, i64> = stats
             .iter()
@@ -154,7 +155,7 @@ impl Worker {
         for change in changes {
             let resources = linux_resources(pod, change.container, &self.shared.kernel);
             let updated = self.shared.cri.update_container(change.id, resources);
-            updated.await.map_err(|s| s.message().to_string())?;
+            updated.await.map_err(ResizeError::Runtime)?;
             self.actuated(pod, change.container);
         }
         Ok(())

@@ -75,7 +75,7 @@ fn memory_in_use_is_not_taken_away() {
         used: Some(used),
     };
     let check = |pod, container, expect: Result<(), &str>| {
-        let got = check_memory(&pod, &[("a", container)]);
+        let got = check_memory(&pod, &[("a", container)]).map_err(|e| e.to_string());
         assert_eq!(got, expect.map_err(str::to_string));
     };
     check(change(20, 10, 15), change(20, 10, 15), Ok(()));
