@@ -49,8 +49,10 @@ pub(crate) async fn reconcile(agent_dir: PathBuf, cri: Cri) {
             let found = repairs(&leases, &sandboxes);
             for repair in found.intersection(&before) {
                 match apply(&dir, repair) {
-                    Ok(()) => tracing::info!(?repair, "repaired the lease of a pod address"),
-                    Err(error) => tracing::warn!(%error, ?repair, "cannot repair a lease"),
+                    Ok(()) => tracing::info!(?repair, "repaired a pod IP lease"),
+                    Err(error) => {
+                        tracing::warn!(%error, ?repair, "failed to repair a pod IP lease")
+                    }
                 }
             }
             before = found;

@@ -1,7 +1,9 @@
-//! Which pods the node takes that are bound to it: the kubelet's checks in its order, with its reasons and words. Pure.
+//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure.
 //!
 //! The scheduler has made most of them before; a pod that names its node itself passes by the scheduler. What the node has taken it
-//! does not judge again.
+//! does not check again.
+//!
+//! Upstream: `pkg/kubelet/lifecycle`.
 
 mod fit;
 mod platform;
@@ -15,47 +17,47 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::abilities::Abilities;
+use crate::runtime_features::RuntimeFeatures;
 pub use sysctls::UnsafeSysctls;
 pub(crate) use sysctls::{Allowlist, normal_name};
 
 /// Why a pod is not run here.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     /// The reason in the pod's status, and the event's.
     pub(crate) reason: String,
     pub(crate) message: String,
 }
 
-impl Refusal {
-    fn new(reason: &str, message: impl Into<String>) -> Refusal {
-        Refusal {
+impl Rejection {
+    fn new(reason: &str, message: impl Into<String>) -> Rejection {
+        Rejection {
             reason: reason.into(),
             message: message.into(),
         }
     }
 
     /// Whether the node's object is the reason, of which the agent may know an old state.
-    pub(crate) fn is_about_the_object(&self) -> bool {
+    pub(crate) fn depends_on_node_object(&self) -> bool {
         [fit::AFFINITY, fit::TAINTS, pressure::REASON].contains(&self.reason.as_str())
     }
 }
 
-/// What a pod is held against.
-pub(crate) struct Situation<'a> {
+/// The state of the node that a pod is checked against.
+pub(crate) struct AdmitAttributes<'a> {
     /// The node's object: labels, taints, conditions, and resources that others add to it.
     pub(crate) node: &'a Node,
     /// What the machine itself gives to pods: thousandths of a CPU, else whole units.
     pub(crate) allocatable: &'a BTreeMap<String, i64>,
     /// The other pods that the node has taken, with what they were promised.
     pub(crate) others: &'a [Arc<Pod>],
-    pub(crate) abilities: &'a Abilities,
+    pub(crate) runtime_features: &'a RuntimeFeatures,
     /// Whether the kernel has AppArmor.
     pub(crate) app_armor: bool,
     pub(crate) sysctls: &'a Allowlist,
 }
 
-type Check = fn(&Pod, &Situation<'_>) -> Result<(), Refusal>;
+type Check = fn(&Pod, &AdmitAttributes<'_>) -> Result<(), Rejection>;
 
 const CHECKS: [Check; 6] = [
     pressure::check,
@@ -67,6 +69,6 @@ const CHECKS: [Check; 6] = [
 ];
 
 /// Whether the node takes the pod; the first check that fails says why not.
-pub(crate) fn admit(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal> {
-    CHECKS.iter().try_for_each(|check| check(pod, situation))
+pub(crate) fn admit(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
+    CHECKS.iter().try_for_each(|check| check(pod, attributes))
 }

@@ -1,7 +1,9 @@
-//! What each pod of the node was promised: the resources of its containers, kept over a restart of the agent (KEP-1287).
+//! The resources allocated to each pod of the node: the resources of its containers, kept over a restart of the agent (KEP-1287).
 //!
-//! A change in a pod's definition holds once it fits beside all other pods; until then it waits here, and is looked at again whenever
+//! A change in a pod's spec holds once it fits beside all other pods; until then it waits here, and is looked at again whenever
 //! another pod gives something back. It must not know how resources are set.
+//!
+//! Upstream: `pkg/kubelet/allocation`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,9 +30,9 @@ pub(crate) type Resources = BTreeMap<String, ResourceRequirements>;
 pub(crate) struct Allocation {
     /// What the containers were promised.
     pub(crate) allocated: Resources,
-    /// What the runtime was last told of them.
+    /// The resources last sent to the runtime.
     pub(crate) actuated: Resources,
-    /// Generation of the definition whose resources are not all set yet.
+    /// Generation of the spec whose resources are not all set yet.
     #[serde(default)]
     pub(crate) resizing: Option<i64>,
 }
@@ -49,7 +51,7 @@ struct State {
     pods: BTreeMap<String, Entry>,
     /// All pods that are bound here have been seen: only now is it known what is free.
     complete: bool,
-    turn: u64,
+    sequence: u64,
 }
 
 /// The promises of all pods of the node.
@@ -80,7 +82,7 @@ impl Allocations {
                 resizing: None,
             };
             if let Err(error) = write(&directory, &new) {
-                tracing::warn!(%error, path = %directory.display(), "cannot keep the pod's resources");
+                tracing::warn!(%error, path = %directory.display(), "failed to checkpoint the pod's allocated resources");
             }
             new
         });
@@ -105,8 +107,8 @@ impl Allocations {
         self.state.lock().complete
     }
 
-    /// Gives the pod what it asks for now, if that fits; answers what it has, and why that is not all.
-    pub(crate) fn settle(&self, pod: &Arc<Pod>) -> (Allocation, Option<Waiting>) {
+    /// Gives the pod what it asks for now, if that fits; returns what it has, and why that is not all.
+    pub(crate) fn allocate(&self, pod: &Arc<Pod>) -> (Allocation, Option<Waiting>) {
         let uid = spec::uid(pod);
         let mut state = self.state.lock();
         let Some(entry) = state.pods.get_mut(uid) else {
@@ -129,7 +131,7 @@ impl Allocations {
         (entry.allocation.clone(), entry.pending.clone())
     }
 
-    /// The runtime has been told of a container's resources, or of all.
+    /// Records that the resources of one container, or of all, were sent to the runtime.
     pub(crate) fn update(&self, uid: &str, change: impl FnOnce(&mut Allocation)) {
         let mut state = self.state.lock();
         let Some(entry) = state.pods.get_mut(uid) else {
@@ -140,12 +142,12 @@ impl Allocations {
         if entry.allocation != before
             && let Err(error) = write(&self.pods_dir.join(uid), &entry.allocation)
         {
-            tracing::warn!(%error, uid, "cannot keep the pod's resources");
+            tracing::warn!(%error, uid, "failed to checkpoint the pod's allocated resources");
         }
     }
 
     /// Millicores: what the node has to give, and what its Burstable pods ask for together.
-    pub(crate) fn processors(&self) -> (i64, i64) {
+    pub(crate) fn cpu_millis(&self) -> (i64, i64) {
         let state = self.state.lock();
         let burstable = |e: &&Entry| resources::qos_class(&e.pod) == QosClass::Burstable;
         let asked = state.pods.values().filter(burstable).map(requests);
@@ -190,7 +192,7 @@ impl Allocations {
         }
     }
 
-    /// Holds one pod's definition against what is free.
+    /// Compares one pod's spec with what is free.
     fn decide(&self, state: &mut State, uid: &str) {
         let complete = state.complete;
         let others = state.pods.iter().filter(|(other, _)| *other != uid);
@@ -201,13 +203,13 @@ impl Allocations {
                 memory: sum.memory.saturating_add(one.memory),
             }
         });
-        state.turn += 1;
-        let turn = state.turn;
+        state.sequence += 1;
+        let sequence = state.sequence;
         let Some(entry) = state.pods.get_mut(uid) else {
             return;
         };
-        let wanted = defined(&entry.pod);
-        if same(&wanted, &entry.allocation.allocated) {
+        let desired = defined(&entry.pod);
+        if same(&desired, &entry.allocation.allocated) {
             entry.pending = None;
             return;
         }
@@ -221,17 +223,21 @@ impl Allocations {
         } else {
             Err(waiting(
                 "Deferred",
-                "The node's pods are not all known yet".into(),
+                "The node has not synced its pods yet".into(),
             ))
         };
         let next = Allocation {
-            allocated: wanted,
+            allocated: desired,
             actuated: entry.allocation.actuated.clone(),
             resizing: entry.pod.metadata.generation.or(Some(0)),
         };
         let kept = fits.and_then(|()| {
-            write(&self.pods_dir.join(uid), &next)
-                .map_err(|e| waiting("Deferred", format!("cannot keep the pod's resources: {e}")))
+            write(&self.pods_dir.join(uid), &next).map_err(|e| {
+                waiting(
+                    "Deferred",
+                    format!("failed to checkpoint the pod's allocated resources: {e}"),
+                )
+            })
         });
         match kept {
             Ok(()) => {
@@ -240,7 +246,7 @@ impl Allocations {
             }
             Err(why) => {
                 if entry.pending.is_none() {
-                    entry.since = turn;
+                    entry.since = sequence;
                 }
                 entry.pending = Some(why);
             }
@@ -256,29 +262,29 @@ fn waiting(reason: &str, message: String) -> Waiting {
 }
 
 /// Whether a pod may have more than it had. Less is always possible. Pure.
-fn fits(capacity: Amount, used: Amount, had: Amount, wanted: Amount) -> Result<(), Waiting> {
+fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<(), Waiting> {
     let rows = [
-        ("cpu", capacity.cpu, used.cpu, had.cpu, wanted.cpu),
+        ("cpu", capacity.cpu, used.cpu, had.cpu, desired.cpu),
         (
             "memory",
             capacity.memory,
             used.memory,
             had.memory,
-            wanted.memory,
+            desired.memory,
         ),
     ];
-    let more = || rows.iter().filter(|(_, _, _, had, wanted)| wanted > had);
-    if let Some((name, capacity, _, _, wanted)) = more().find(|r| r.4 > r.1) {
+    let more = || rows.iter().filter(|(_, _, _, had, desired)| desired > had);
+    if let Some((name, capacity, _, _, desired)) = more().find(|r| r.4 > r.1) {
         let message = format!(
-            "Node didn't have enough capacity: {name}, requested: {wanted}, capacity: {capacity}"
+            "Node didn't have enough capacity: {name}, requested: {desired}, capacity: {capacity}"
         );
         return Err(waiting("Infeasible", message));
     }
     match more().find(|r| r.2.saturating_add(r.4) > r.1) {
-        Some((name, capacity, used, _, wanted)) => Err(waiting(
+        Some((name, capacity, used, _, desired)) => Err(waiting(
             "Deferred",
             format!(
-                "Node didn't have enough resource: {name}, requested: {wanted}, used: {used}, capacity: {capacity}"
+                "Node didn't have enough resource: {name}, requested: {desired}, used: {used}, capacity: {capacity}"
             ),
         )),
         None => Ok(()),
@@ -289,7 +295,7 @@ fn requests(entry: &Entry) -> Amount {
     pod_requests(&with(&entry.pod, &entry.allocation.allocated))
 }
 
-/// What the definition says.
+/// What the spec says.
 fn defined(pod: &Pod) -> Resources {
     let one = |c: &k8s_openapi::api::core::v1::Container| {
         (c.name.clone(), c.resources.clone().unwrap_or_default())
@@ -305,7 +311,7 @@ fn same(a: &Resources, b: &Resources) -> bool {
         })
 }
 
-/// The pod as if its definition asked for these resources.
+/// The pod as if its spec asked for these resources.
 pub(crate) fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
     if same(&defined(pod), resources) {
         return pod.clone();
@@ -325,7 +331,7 @@ pub(crate) fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
 fn read(directory: &Path) -> Option<Allocation> {
     let text = std::fs::read(directory.join(FILE_NAME)).ok()?;
     serde_json::from_slice(&text)
-        .inspect_err(|error| tracing::warn!(%error, path = %directory.display(), "the pod's resources cannot be read"))
+        .inspect_err(|error| tracing::warn!(%error, path = %directory.display(), "failed to read the pod's allocated resources"))
         .ok()
 }
 

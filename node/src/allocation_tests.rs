@@ -37,7 +37,7 @@ impl Node {
 
     /// `CPU` or `CPU REASON`: what the pod has after it asked, and why not more.
     fn ask(&self, pod: &Arc<Pod>) -> String {
-        let (allocation, pending) = self.allocations.settle(pod);
+        let (allocation, pending) = self.allocations.allocate(pod);
         let cpu = &allocation.allocated["c"]
             .requests
             .as_ref()
@@ -87,7 +87,7 @@ fn what_is_given_back_goes_to_the_most_important() {
     assert_eq!(node.ask(&high), "600m");
 }
 
-/// The API may have a newer definition when the agent comes back: it is a resize, and not what the containers have.
+/// The API may have a newer spec when the agent comes back: it is a resize, and not what the containers have.
 #[test]
 fn a_restart_forgets_nothing() {
     let node = Node::new();

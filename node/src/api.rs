@@ -1,4 +1,4 @@
-//! The client of the Kubernetes API: one HTTP/2 connection over mutual TLS, to whichever server answers.
+//! The client of the Kubernetes API: one HTTP/2 connection over mutual TLS, to whichever server responds.
 //!
 //! It is here so that losing a master is a reconnect and not an error of everything that talks to it. It must not know what
 //! is asked. The list of servers lives in the connector: a connection that dies is opened again at the next server.
@@ -28,13 +28,13 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long any request waits for the head of its response: longer than an admission webhook may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 /// The same for the calls that keep the node alive, as the kubelet's.
-const BRIEF_TIMEOUT: Duration = Duration::from_secs(10);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The name of the check that says whether a master serves this node.
 pub(crate) const CHECK: &str = "api-server";
 
 pub(crate) fn check(health: &Health) -> Check {
-    let fix = "start a master, or mend the network to it; pods keep running meanwhile";
+    let fix = "start a master, or fix the network path to it; pods keep running meanwhile";
     health.check(CHECK, fix)
 }
 
@@ -66,29 +66,31 @@ pub(crate) fn client(
 }
 
 /// Gives a call less time than others have.
-pub(crate) async fn briefly<T>(call: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
-    let late = |_| kube::Error::Service(format!("no response within {BRIEF_TIMEOUT:?}").into());
-    let outcome = tokio::time::timeout(BRIEF_TIMEOUT, call).await;
+pub(crate) async fn with_heartbeat_timeout<T>(
+    call: impl Future<Output = kube::Result<T>>,
+) -> kube::Result<T> {
+    let late = |_| kube::Error::Service(format!("no response within {HEARTBEAT_TIMEOUT:?}").into());
+    let outcome = tokio::time::timeout(HEARTBEAT_TIMEOUT, call).await;
     outcome.map_err(late)?
 }
 
 /// Fails the check with the fix that suits the error of a request for `what`.
 pub(crate) fn report(check: &Check, what: &str, error: &kube::Error) {
     let cause = message(error);
-    // rustls tells these in words only, once they have passed through hyper.
+    // rustls reports these only as text, once they have passed through hyper.
     let is_dated = ["not valid yet", "expired"].map(|words| cause.contains(words));
     match code(error) {
         None if is_dated.contains(&true) => check.fail_with_fix(
             format_args!("no master is trusted: {cause}"),
             "set the clock of this machine, or that of the masters",
         ),
-        None => check.fail(format_args!("no master answers: {cause}")),
+        None => check.fail(format_args!("no master responds: {cause}")),
         Some(401) => check.fail_with_fix(
             "the master does not accept this node's certificate",
             "compare the clocks of both machines, and see the check `certificates`",
         ),
         Some(_) => check.fail_with_fix(
-            format_args!("the master refuses the request for {what}: {cause}"),
+            format_args!("the master rejects the request for {what}: {cause}"),
             "see `xebec status` on a master",
         ),
     }

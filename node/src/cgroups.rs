@@ -2,6 +2,8 @@
 //!
 //! Limits of a pod as a whole are written here; those of containers are the runtime's. A kernel that refuses is logged: pods run
 //! without the outer limit rather than not at all.
+//!
+//! Upstream: `pkg/kubelet/cm`.
 
 use std::path::{Path, PathBuf};
 
@@ -51,7 +53,7 @@ impl Cgroups {
         self.driver
     }
 
-    /// The parent that the runtime is told for a pod's containers.
+    /// The `cgroup_parent` of a pod's containers.
     pub(crate) fn pod_parent(&self, pod: &Pod) -> String {
         pod_parent(resources::qos_class(pod), spec::uid(pod), self.driver)
     }
@@ -63,7 +65,7 @@ impl Cgroups {
         }
         for directory in self.directories(&self.pod_parent(pod)) {
             if let Err(error) = self.create(&directory) {
-                tracing::warn!(%error, path = %directory.display(), "cannot create the pod's cgroup");
+                tracing::warn!(%error, path = %directory.display(), "failed to create the pod's cgroup");
             }
         }
         self.limit_pod(pod, resources::pod_resources(pod));
@@ -83,18 +85,18 @@ impl Cgroups {
         self.write(&parent, writes);
     }
 
-    fn write(&self, parent: &str, writes: Vec<Write>) {
+    fn write(&self, parent: &str, writes: Vec<ControlWrite>) {
         for (controller, file, value) in writes {
             let directory = self.directory(controller, parent);
             if let Err(error) = std::fs::write(directory.join(file), &value) {
-                tracing::debug!(%error, parent, file, value, "cannot write a limit of a cgroup");
+                tracing::debug!(%error, parent, file, value, "failed to write a cgroup limit");
             }
         }
     }
 
     /// Shares the processors out between the classes by what is asked for, in millicores: all pods have what the node gives, those
     /// that ask for nothing have what is left.
-    pub(crate) fn weigh_classes(&self, node: i64, burstable: i64) {
+    pub(crate) fn update_qos_cgroups(&self, node: i64, burstable: i64) {
         if self.driver == Driver::Systemd {
             return;
         }
@@ -205,10 +207,10 @@ fn pod_parent(class: QosClass, uid: &str, driver: Driver) -> String {
 }
 
 /// A line to write: controller, file, value.
-type Write = (&'static str, &'static str, String);
+type ControlWrite = (&'static str, &'static str, String);
 
 /// The part of the processors that goes with a request in millicores, when there is not enough for all.
-fn weight(unified: bool, milli_cpu: i64) -> Write {
+fn weight(unified: bool, milli_cpu: i64) -> ControlWrite {
     let shares = resources::cpu_shares(milli_cpu);
     if unified {
         // The kernel's weights are 1 to 10000 where shares were 2 to 262144.
@@ -219,7 +221,7 @@ fn weight(unified: bool, milli_cpu: i64) -> Write {
     }
 }
 
-fn limits_v1(sum: PodResources) -> Vec<Write> {
+fn limits_v1(sum: PodResources) -> Vec<ControlWrite> {
     let or_none = |limit: i64, value: i64| if limit > 0 { value } else { -1 }.to_string();
     let quota = resources::cpu_quota(sum.cpu_limit);
     vec![
@@ -234,7 +236,7 @@ fn limits_v1(sum: PodResources) -> Vec<Write> {
     ]
 }
 
-fn limits_v2(sum: PodResources) -> Vec<Write> {
+fn limits_v2(sum: PodResources) -> Vec<ControlWrite> {
     let or_max = |limit: i64, value: i64| {
         if limit > 0 {
             value.to_string()
@@ -265,7 +267,7 @@ fn remove_tree(directory: &Path) {
         remove_tree(&entry.path());
     }
     if let Err(error) = std::fs::remove_dir(directory) {
-        tracing::debug!(%error, path = %directory.display(), "cannot remove a pod's cgroup");
+        tracing::debug!(%error, path = %directory.display(), "failed to remove a pod's cgroup");
     }
 }
 
@@ -309,7 +311,7 @@ mod tests {
             };
             cgroups.create_pod(&pod("a", serde_json::json!({"requests": {"cpu": "500m"}})));
             cgroups.create_pod(&pod("b", serde_json::json!({})));
-            cgroups.weigh_classes(2000, 500);
+            cgroups.update_qos_cgroups(2000, 500);
             let groups = [
                 "kubepods",
                 "kubepods/burstable",

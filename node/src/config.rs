@@ -1,7 +1,9 @@
-//! What an agent is told at start: one typed struct, filled by the binary from flags and files.
+//! The agent's configuration: one typed struct, filled by the binary from flags and files.
 //!
 //! It is here so that no other file reads flags, environment or configuration files. It must not know what the values
 //! are used for.
+//!
+//! Upstream: `pkg/kubelet/apis/config`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +21,7 @@ pub const DEFAULT_KUBELET_PORT: u16 = 10250;
 pub const DEFAULT_HEALTHZ_PORT: u16 = 10248;
 /// Port of the service proxy's health, as kube-proxy's.
 pub const DEFAULT_PROXY_HEALTHZ_PORT: u16 = 10256;
-/// Pods that a node accepts unless told otherwise, as the kubelet's.
+/// Pods that a node accepts by default, as the kubelet's.
 pub const DEFAULT_MAX_PODS: u32 = 110;
 
 /// PEM data, or a file that holds it. A file is read again whenever it is used, so a renewed certificate needs no restart.
@@ -133,7 +135,7 @@ pub struct AgentConfig {
     pub reserve: Reserve,
     /// How much must stay free, or else the node reports pressure.
     pub eviction_hard: EvictionHard,
-    /// Kernel settings that pods may ask for besides the safe ones.
+    /// The sysctls that pods may set besides the safe ones.
     pub allowed_unsafe_sysctls: UnsafeSysctls,
     /// Ends replaceable pods when no master can be reached for as long as the cluster waits before it replaces them.
     pub self_fence: bool,

@@ -1,4 +1,6 @@
 //! A container in CRI's terms. Pure: environment, mounts and image are handed in.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container.go`.
 
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
@@ -16,7 +18,7 @@ const SECCOMP_ROOT: &str = "/var/lib/kubelet/seccomp";
 /// Where a container may write its last words unless it says otherwise.
 const DEFAULT_TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// What goes into a container besides its definition.
+/// What goes into a container besides its spec.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Inputs {
     /// The image's id on this node.
@@ -133,7 +135,7 @@ fn own_context(container: &Container) -> SecurityContext {
     container.security_context.clone().unwrap_or_default()
 }
 
-/// The user that the definition names: the container's, or the pod's.
+/// The user that the spec names: the container's, or the pod's.
 pub(crate) fn run_as_user(pod: &Pod, container: &Container) -> Option<i64> {
     own_context(container)
         .run_as_user

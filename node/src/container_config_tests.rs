@@ -1,4 +1,4 @@
-//! What of a pod's definition reaches the runtime.
+//! What of a pod's spec reaches the runtime.
 
 use super::*;
 use serde_json::{Value, json};

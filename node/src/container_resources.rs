@@ -1,4 +1,6 @@
-//! What a container may use, in the kernel's terms. Pure but for [`Kernel::read`].
+//! What a container may use, in the kernel's terms. Pure except for [`Kernel::read`].
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -8,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::resources::{self, amount, limit_as_a_whole};
 
-/// What of the machine decides how resources are told to the runtime.
+/// What of the machine decides how resources are passed to the runtime.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Kernel {
     /// All of the machine's memory.

@@ -1,4 +1,6 @@
 //! The container runtime as the rest of the agent sees it: started or connected to, and asked what it is.
+//!
+//! Upstream: `pkg/kubelet/runtime.go`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +83,7 @@ impl Runtime {
         self.spawn(tasks, stop, "address-leases", move |cri| {
             address_leases::reconcile(agent_dir.clone(), cri)
         });
-        let fix = "check that the disk has room, and that containerd's ctr is installed";
+        let fix = "check that the disk has free space, and that containerd's ctr is installed";
         let check = self.health.check("runtime-images", fix);
         self.spawn(tasks, stop, "image-import", move |cri| {
             images::watch(images.clone(), cri, check.clone())
@@ -126,8 +128,8 @@ async fn probe(cri: Cri, check: health::Check) {
 
 /// Who makes cgroups, as the runtime says; containerd before 2.0 says it in its own configuration only.
 pub(crate) async fn cgroup_driver(cri: &Cri, status: &StatusResponse) -> Driver {
-    if let Ok(answer) = cri.runtime_config().await
-        && let Some(linux) = answer.linux
+    if let Ok(reply) = cri.runtime_config().await
+        && let Some(linux) = reply.linux
     {
         return match linux.cgroup_driver() {
             CgroupDriver::Systemd => Driver::Systemd,

@@ -87,7 +87,7 @@ impl ContainerdError {
                 format!("install the package {package}")
             }
             _ => format!(
-                "the agent starts it again; if this lasts, check that the disk has room, and read {}",
+                "the agent starts it again; if this lasts, check that the disk has free space, and read {}",
                 log.display()
             ),
         }

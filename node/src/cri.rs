@@ -1,6 +1,8 @@
 //! The CRI client: typed calls over the runtime's unix socket, nothing decided here.
 //!
-//! It is the only way to containers. It must not know pods of the API.
+//! It is the only access to containers. It must not know pods of the API.
+//!
+//! Upstream: `staging/src/k8s.io/cri-client`.
 
 mod gate;
 
@@ -20,12 +22,12 @@ use crate::containerd::{delete_task, has_leaked_task};
 use crate::metrics::Timed;
 pub(crate) use gate::{Gate, Hold};
 
-/// The largest answer accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
+/// The largest response accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
 const MAX_MESSAGE_BYTES: usize = 40 << 20;
 /// How long an ordinary call may take, as the kubelet's `runtimeRequestTimeout`.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a container's end is waited for at most.
-const LONGEST_GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Creating a sandbox includes its network.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -110,8 +112,8 @@ impl Cri {
     pub(crate) async fn runtime_config(&self) -> Result<cri::RuntimeConfigResponse> {
         let message = cri::RuntimeConfigRequest {};
         let mut runtime = self.runtime.clone();
-        let answer = runtime.runtime_config(timed(message, REQUEST_TIMEOUT));
-        Ok(answer.await?.into_inner())
+        let response = runtime.runtime_config(timed(message, REQUEST_TIMEOUT));
+        Ok(response.await?.into_inner())
     }
 
     /// Creates a sandbox by one of the runtime's handlers; the empty name is its own choice.
@@ -125,12 +127,12 @@ impl Cri {
             config: Some(config),
             runtime_handler,
         };
-        let answer = self
+        let response = self
             .runtime
             .clone()
             .run_pod_sandbox(timed(message, SANDBOX_TIMEOUT))
             .await?;
-        Ok(answer.into_inner().pod_sandbox_id)
+        Ok(response.into_inner().pod_sandbox_id)
     }
 
     pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<()> {
@@ -168,7 +170,7 @@ impl Cri {
             .pod_sandbox_status(timed(message, REQUEST_TIMEOUT))
             .await
         {
-            Ok(answer) => Ok(answer.into_inner().status),
+            Ok(response) => Ok(response.into_inner().status),
             Err(status) if status.code() == Code::NotFound => Ok(None),
             Err(status) => Err(status),
         }
@@ -227,7 +229,7 @@ impl Cri {
             .container_status(timed(message, REQUEST_TIMEOUT))
             .await
         {
-            Ok(answer) => Ok(answer.into_inner().status),
+            Ok(response) => Ok(response.into_inner().status),
             Err(status) if status.code() == Code::NotFound => Ok(None),
             Err(status) => Err(status),
         }
@@ -238,12 +240,12 @@ impl Cri {
         message: cri::CreateContainerRequest,
     ) -> Result<String> {
         self.gate.pass().await?;
-        let answer = self
+        let response = self
             .runtime
             .clone()
             .create_container(timed(message, REQUEST_TIMEOUT))
             .await?;
-        Ok(answer.into_inner().container_id)
+        Ok(response.into_inner().container_id)
     }
 
     pub(crate) async fn start_container(&self, id: &str) -> Result<()> {
@@ -265,7 +267,7 @@ impl Cri {
         };
         // gRPC has no word for the longest grace periods that the API takes.
         let grace = Duration::from_secs(grace_seconds.max(0).unsigned_abs());
-        let limit = REQUEST_TIMEOUT + grace.min(LONGEST_GRACE);
+        let limit = REQUEST_TIMEOUT + grace.min(MAX_GRACE_PERIOD);
         ignore_not_found(
             self.runtime
                 .clone()
@@ -404,7 +406,7 @@ impl Cri {
             .stats)
     }
 
-    /// Tells the runtime the node's share of pod addresses.
+    /// Sends the node's pod CIDR to the runtime.
     pub(crate) async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<()> {
         let network_config = Some(cri::NetworkConfig {
             pod_cidr: pod_cidr.into(),
@@ -449,7 +451,7 @@ impl Cri {
             .image)
     }
 
-    /// The image with all that the runtime tells of it.
+    /// The image with the runtime's verbose info.
     pub(crate) async fn image_details(&self, image: &str) -> Result<cri::ImageStatusResponse> {
         let image = Some(cri::ImageSpec {
             image: image.into(),
@@ -460,8 +462,8 @@ impl Cri {
             verbose: true,
         };
         let mut images = self.images.clone();
-        let answer = images.image_status(timed(message, REQUEST_TIMEOUT));
-        Ok(answer.await?.into_inner())
+        let response = images.image_status(timed(message, REQUEST_TIMEOUT));
+        Ok(response.await?.into_inner())
     }
 
     /// Bytes and inodes that images take.
@@ -515,6 +517,15 @@ impl Cri {
     }
 }
 
+/// A gRPC error as Go prints it, which is what the kubelet shows.
+pub(crate) fn describe(status: &Status) -> String {
+    format!(
+        "rpc error: code = {:?} desc = {}",
+        status.code(),
+        status.message()
+    )
+}
+
 fn owned(labels: &[(&str, &str)]) -> std::collections::HashMap<String, String> {
     labels
         .iter()
@@ -522,8 +533,8 @@ fn owned(labels: &[(&str, &str)]) -> std::collections::HashMap<String, String> {
         .collect()
 }
 
-fn ignore_not_found<T>(answer: std::result::Result<T, Status>) -> Result<()> {
-    match answer {
+fn ignore_not_found<T>(response: std::result::Result<T, Status>) -> Result<()> {
+    match response {
         Ok(_) => Ok(()),
         Err(status) if status.code() == Code::NotFound => Ok(()),
         Err(status) => Err(status),

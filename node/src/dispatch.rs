@@ -1,5 +1,7 @@
-//! Brings pods to their workers: one worker for each uid, started when the pod is bound here or found in the runtime, ended when
+//! Dispatches pods to their workers: one worker for each uid, started when the pod is bound here or found in the runtime, ended when
 //! nothing of it is left.
+//!
+//! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/config/apiserver.go`.
 
 use std::collections::{HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
@@ -20,13 +22,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
-use crate::admission::Refusal;
+use crate::admission::Rejection;
 use crate::labels;
 use crate::pod::{Desired, Wakers, Worker, spec};
 use crate::shared::Shared;
 
 /// Wait before a pod gets another worker after one that panicked.
-const AFTER_PANIC: Duration = Duration::from_secs(10);
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// A running worker.
 struct Handle {
@@ -41,7 +43,7 @@ pub(crate) struct Pods {
     tasks: TaskTracker,
     stop: CancellationToken,
     /// Grows whenever something in the runtime changed.
-    news: watch::Sender<u64>,
+    changes: watch::Sender<u64>,
 }
 
 impl Pods {
@@ -51,7 +53,7 @@ impl Pods {
             handles: Arc::default(),
             tasks: TaskTracker::new(),
             stop,
-            news: watch::Sender::new(0),
+            changes: watch::Sender::new(0),
         })
     }
 
@@ -64,18 +66,18 @@ impl Pods {
             .is_some()
     }
 
-    /// Tells those who wait for any change in the runtime.
-    pub(crate) fn announce(&self) {
-        self.news.send_modify(|count| *count += 1);
+    /// Notifies those who wait for any change in the runtime.
+    pub(crate) fn notify_runtime_change(&self) {
+        self.changes.send_modify(|count| *count += 1);
     }
 
     /// Changes whenever something in the runtime changed.
-    pub(crate) fn runtime_news(&self) -> watch::Receiver<u64> {
-        self.news.subscribe()
+    pub(crate) fn runtime_changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
     }
 
     /// Ends and removes what the runtime has of a pod without a worker, once the API's pods are known.
-    pub(crate) fn clear_away(
+    pub(crate) fn clean_up_orphan(
         &self,
         labels: &HashMap<String, String>,
         annotations: &HashMap<String, String>,
@@ -107,7 +109,7 @@ impl Pods {
             .max_by_key(|p| p.metadata.creation_timestamp.clone())
     }
 
-    /// Follows the pods that are bound to this node, until told to stop.
+    /// Watches the pods that are bound to this node, until cancelled.
     pub(crate) async fn run(self: Arc<Self>) {
         let api: Api<Pod> = Api::all(self.shared.client.clone());
         let selector = format!("spec.nodeName={}", self.shared.config.node_name);
@@ -124,32 +126,32 @@ impl Pods {
                 Some(Ok(Event::Init)) => listed.clear(),
                 Some(Ok(Event::InitApply(pod))) => listed.push(pod),
                 Some(Ok(Event::InitDone)) => {
-                    self.take_all(std::mem::take(&mut listed)).await;
+                    self.replace_all(std::mem::take(&mut listed)).await;
                     self.shared.allocations.complete();
                 }
                 Some(Ok(Event::Apply(pod))) => self.take(pod).await,
                 Some(Ok(Event::Delete(pod))) => self.gone(pod),
-                Some(Err(error)) => tracing::info!(%error, "watch of pods"),
+                Some(Err(error)) => tracing::info!(%error, "failed to watch pods"),
                 None => break,
             }
         }
     }
 
     /// Has every worker look at its tokens and timers again when the clock steps. Never returns.
-    pub(crate) async fn follow_clock(self: Arc<Self>) {
+    pub(crate) async fn watch_clock_steps(self: Arc<Self>) {
         let mut steps = ClockSteps::new();
         loop {
             steps.next().await;
-            tracing::info!("the clock has stepped");
+            tracing::info!("the system clock jumped; resyncing all pods");
             let handles = self.handles.lock();
             handles.values().for_each(|h| h.wakers.objects.notify_one());
         }
     }
 
     /// A full list. What the node has taken before comes first: only beside that it is known what else fits.
-    async fn take_all(&self, mut pods: Vec<Pod>) {
+    async fn replace_all(&self, mut pods: Vec<Pod>) {
         let listed = pods.iter().map(|p| spec::uid(p).to_string()).collect();
-        self.forget_all_but(&listed).await;
+        self.remove_unlisted(&listed).await;
         let order = |p: &Pod| (self.is_new(p), p.metadata.creation_timestamp.clone());
         pods.sort_by_cached_key(order);
         for pod in pods {
@@ -158,12 +160,12 @@ impl Pods {
     }
 
     async fn take(&self, pod: Pod) {
-        let refusal = if self.is_new(&pod) {
-            self.refusal(&pod).await
+        let rejection = if self.is_new(&pod) {
+            self.rejection(&pod).await
         } else {
             None
         };
-        self.apply(pod, refusal);
+        self.apply(pod, rejection);
     }
 
     /// Whether the node has yet to decide about the pod. What it has taken has a directory, also after a restart of the agent.
@@ -176,15 +178,20 @@ impl Pods {
             && !self.shared.volumes.pod_dir(uid).exists()
     }
 
-    /// Why the node does not take the pod, told to whoever looks at the pod.
-    async fn refusal(&self, pod: &Pod) -> Option<Refusal> {
-        let refusal = self.shared.admit(pod).await.err()?;
+    /// Runs admission; a rejection is also recorded as an Event.
+    async fn rejection(&self, pod: &Pod) -> Option<Rejection> {
+        let rejection = self.shared.admit(pod).await.err()?;
         let recorder = &self.shared.recorder;
-        recorder.warning(pod, None, refusal.reason.clone(), refusal.message.clone());
-        Some(refusal)
+        recorder.warning(
+            pod,
+            None,
+            rejection.reason.clone(),
+            rejection.message.clone(),
+        );
+        Some(rejection)
     }
 
-    fn apply(&self, pod: Pod, refusal: Option<Refusal>) {
+    fn apply(&self, pod: Pod, rejection: Option<Rejection>) {
         let uid = spec::uid(&pod).to_string();
         let desired = Desired {
             pod: Arc::new(pod),
@@ -194,21 +201,21 @@ impl Pods {
         match handles.get(&uid) {
             Some(handle) => {
                 handle.desired.send_if_modified(|old| {
-                    let news = matters(&old.pod, &desired.pod);
+                    let changes = needs_sync(&old.pod, &desired.pod);
                     *old = desired;
-                    news
+                    changes
                 });
                 handle.wakers.status.notify_one();
             }
             None => {
-                let handle = self.start(uid.clone(), desired, refusal);
+                let handle = self.start(uid.clone(), desired, rejection);
                 handles.insert(uid, handle);
             }
         }
     }
 
     fn gone(&self, pod: Pod) {
-        // Its place is free for the scheduler now.
+        // Its resources are free for the scheduler now.
         self.shared.allocations.remove(spec::uid(&pod));
         if let Some(handle) = self.handles.lock().get(spec::uid(&pod)) {
             handle.desired.send_replace(Desired {
@@ -219,14 +226,14 @@ impl Pods {
     }
 
     /// After a full list: pods that are not in it are gone, whether a worker or only the runtime knows them.
-    async fn forget_all_but(&self, listed: &HashSet<String>) {
+    async fn remove_unlisted(&self, listed: &HashSet<String>) {
         for (uid, handle) in self
             .handles
             .lock()
             .iter()
             .filter(|(uid, _)| !listed.contains(*uid))
         {
-            tracing::info!(uid, "a pod is gone from the API");
+            tracing::info!(uid, "pod was deleted from the API");
             self.shared.allocations.remove(uid);
             handle.desired.send_modify(|d| d.gone = true);
         }
@@ -237,7 +244,7 @@ impl Pods {
                     .iter()
                     .filter_map(|s| orphan(&s.labels, &s.annotations)),
             ),
-            Err(error) => tracing::warn!(%error, "cannot list sandboxes"),
+            Err(error) => tracing::warn!(%error, "failed to list sandboxes"),
         }
         for uid in self.shared.volumes.known_pods() {
             let metadata = ObjectMeta {
@@ -255,7 +262,7 @@ impl Pods {
                 tracing::info!(
                     uid,
                     pod = spec::format_pod(&pod),
-                    "clearing away a pod that the API does not know"
+                    "cleaning up an orphaned pod"
                 );
                 let handle = self.start(
                     uid.clone(),
@@ -270,16 +277,16 @@ impl Pods {
         }
     }
 
-    fn start(&self, uid: String, desired: Desired, refusal: Option<Refusal>) -> Handle {
+    fn start(&self, uid: String, desired: Desired, rejection: Option<Rejection>) -> Handle {
         let wakers = Wakers::default();
         let phase = desired.pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        if !desired.gone && !spec::is_terminal_phase(phase) && refusal.is_none() {
+        if !desired.gone && !spec::is_terminal_phase(phase) && rejection.is_none() {
             let worker = &wakers.runtime;
             self.shared.allocations.add(&desired.pod, worker);
         }
         let span = span(&desired.pod);
         let (sender, receiver) = watch::channel(desired);
-        let work = work(self.shared.clone(), receiver, wakers.clone(), refusal);
+        let work = work(self.shared.clone(), receiver, wakers.clone(), rejection);
         let (handles, stop) = (self.handles.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             tokio::select! {
@@ -307,23 +314,23 @@ async fn work(
     shared: Arc<Shared>,
     desired: watch::Receiver<Desired>,
     wakers: Wakers,
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
 ) {
     loop {
         let mut worker = Worker::new(shared.clone(), desired.clone(), wakers.clone());
-        if let Some(refusal) = &refusal {
-            worker.refuse(refusal);
+        if let Some(rejection) = &rejection {
+            worker.reject(rejection);
         }
         if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
             return;
         }
         tracing::error!("pod worker panicked; restarting it");
-        tokio::time::sleep(AFTER_PANIC).await;
+        tokio::time::sleep(PANIC_RESTART_DELAY).await;
     }
 }
 
 /// Whether a worker must hear of the change: what the node itself wrote into the status is no news.
-fn matters(old: &Pod, new: &Pod) -> bool {
+fn needs_sync(old: &Pod, new: &Pod) -> bool {
     let foreign = |pod: &Pod| -> Vec<(String, String)> {
         let conditions = pod
             .status

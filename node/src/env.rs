@@ -1,5 +1,7 @@
 //! A container's environment: services, ConfigMaps, Secrets, the downward API, files in volumes, `$(VAR)` references. Pure except for those
 //! files: what else it refers to is handed in.
+//!
+//! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
 mod file;
 
@@ -16,7 +18,7 @@ use crate::expand::expand;
 use crate::fieldref::{self, NodeFields};
 use crate::pod::spec;
 
-/// The objects that a pod's definition refers to, by name, as far as they exist.
+/// The objects that a pod's spec refers to, by name, as far as they exist.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sources {
     pub(crate) config_maps: BTreeMap<String, Arc<ConfigMap>>,
@@ -48,7 +50,7 @@ pub(crate) enum EnvError {
     File(#[from] file::EnvFileError),
 }
 
-/// Name and value, in order of definition; a later value replaces an earlier one.
+/// Name and value, in the order of the spec; a later value replaces an earlier one.
 type Variables = Vec<(String, String)>;
 
 fn set(variables: &mut Variables, name: &str, value: String) {

@@ -39,7 +39,7 @@ pub enum AgentError {
     Register {
         /// The node's name.
         name: String,
-        /// The API's answer.
+        /// The API's error.
         #[source]
         source: Box<kube::Error>,
     },

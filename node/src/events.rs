@@ -1,6 +1,8 @@
 //! Kubernetes Events about pods and the node: recorded without waiting, repeated ones counted, floods cut off.
 //!
 //! It is here so that no worker waits for the API to say something. It must not know why something is said.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/record`, `pkg/kubelet/events`.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -22,15 +24,15 @@ use crate::tasks::Tasks;
 /// Events waiting to be sent; more are dropped, as the kubelet does.
 const QUEUE_LIMIT: usize = 1000;
 /// Distinct events whose count is remembered.
-const REMEMBERED_LIMIT: usize = 4096;
+const MAX_CACHED_EVENTS: usize = 4096;
 /// Events about one object that may come in a burst.
 const BURST: f64 = 25.0;
 /// Seconds until one more event about the same object is let through.
 const REFILL_SECONDS: f64 = 300.0;
 
-/// What is said about an object.
+/// An Event that waits to be sent.
 #[derive(Debug, Clone)]
-struct Note {
+struct PendingEvent {
     object: ObjectReference,
     warning: bool,
     reason: Cow<'static, str>,
@@ -41,22 +43,22 @@ struct Note {
 /// Says things about objects of the API.
 #[derive(Clone)]
 pub(crate) struct Recorder {
-    queue: mpsc::Sender<Note>,
+    queue: mpsc::Sender<PendingEvent>,
 }
 
 impl Recorder {
     /// A recorder, and the task that sends what it records, as `host`.
     pub(crate) fn start(client: kube::Client, host: &str, tasks: &Tasks) -> Recorder {
-        let (queue, notes) = mpsc::channel(QUEUE_LIMIT);
-        let state = (client, host.to_owned(), Arc::new(Mutex::new(notes)));
-        tasks.keep("events", state, |(client, host, notes)| async move {
+        let (queue, queued) = mpsc::channel(QUEUE_LIMIT);
+        let state = (client, host.to_owned(), Arc::new(Mutex::new(queued)));
+        tasks.keep("events", state, |(client, host, queued)| async move {
             let sender = Sender {
                 client,
                 host,
                 seen: HashMap::new(),
                 budget: HashMap::new(),
             };
-            sender.run(&mut *notes.lock().await).await;
+            sender.run(&mut *queued.lock().await).await;
         });
         Recorder { queue }
     }
@@ -68,22 +70,22 @@ impl Recorder {
         Recorder { queue }
     }
 
-    fn note(
+    fn pending(
         &self,
         object: ObjectReference,
         warning: bool,
         reason: Cow<'static, str>,
         message: String,
     ) {
-        let note = Note {
+        let pending = PendingEvent {
             object,
             warning,
             reason,
             message,
             at: Timestamp::now(),
         };
-        if let Err(error) = self.queue.try_send(note) {
-            tracing::debug!(%error, "an event was dropped");
+        if let Err(error) = self.queue.try_send(pending) {
+            tracing::debug!(%error, "dropped an Event");
         }
     }
 
@@ -96,7 +98,7 @@ impl Recorder {
         message: impl Into<String>,
     ) {
         let about = pod_reference(pod, container);
-        self.note(about, false, reason.into(), message.into());
+        self.pending(about, false, reason.into(), message.into());
     }
 
     /// Warns about a pod, or one of its containers.
@@ -108,7 +110,7 @@ impl Recorder {
         message: impl Into<String>,
     ) {
         let about = pod_reference(pod, container);
-        self.note(about, true, reason.into(), message.into());
+        self.pending(about, true, reason.into(), message.into());
     }
 
     /// Warns about a Service, given by namespace and name.
@@ -122,7 +124,7 @@ impl Recorder {
             uid: Some(format!("{namespace}/{name}")),
             ..Default::default()
         };
-        self.note(object, true, reason.into(), message);
+        self.pending(object, true, reason.into(), message);
     }
 
     /// Says something about a claim.
@@ -143,7 +145,7 @@ impl Recorder {
             resource_version: metadata.resource_version.clone(),
             field_path: None,
         };
-        self.note(object, warning, reason.into(), message);
+        self.pending(object, warning, reason.into(), message);
     }
 
     /// Says something about the node.
@@ -160,7 +162,7 @@ impl Recorder {
             uid: Some(name.into()),
             ..Default::default()
         };
-        self.note(object, warning, reason.into(), message.into());
+        self.pending(object, warning, reason.into(), message.into());
     }
 }
 
@@ -190,7 +192,7 @@ fn pod_reference(pod: &Pod, container: Option<&str>) -> ObjectReference {
 /// Object's uid, reason, message, field.
 type Key = (String, Cow<'static, str>, String, Option<String>);
 
-struct Seen {
+struct EventCount {
     name: String,
     count: i32,
 }
@@ -198,26 +200,26 @@ struct Seen {
 struct Sender {
     client: kube::Client,
     host: String,
-    seen: HashMap<Key, Seen>,
+    seen: HashMap<Key, EventCount>,
     /// Events left and when that was counted, by object.
     budget: HashMap<String, (f64, Timestamp)>,
 }
 
 impl Sender {
-    async fn run(mut self, notes: &mut mpsc::Receiver<Note>) {
-        while let Some(note) = notes.recv().await {
-            let object = note.object.uid.clone().unwrap_or_default();
-            if !self.allowed(object.clone(), note.at) {
+    async fn run(mut self, queued: &mut mpsc::Receiver<PendingEvent>) {
+        while let Some(pending) = queued.recv().await {
+            let object = pending.object.uid.clone().unwrap_or_default();
+            if !self.allowed(object.clone(), pending.at) {
                 continue;
             }
-            if let Err(error) = self.send(object, note).await {
-                tracing::debug!(%error, "an event was not accepted");
+            if let Err(error) = self.send(object, pending).await {
+                tracing::debug!(%error, "the API server rejected an Event");
             }
         }
     }
 
     fn allowed(&mut self, object: String, now: Timestamp) -> bool {
-        if self.budget.len() > REMEMBERED_LIMIT {
+        if self.budget.len() > MAX_CACHED_EVENTS {
             self.budget.clear();
         }
         let (left, counted) = self.budget.entry(object).or_insert((BURST, now));
@@ -230,8 +232,8 @@ impl Sender {
         allowed
     }
 
-    async fn send(&mut self, object: String, note: Note) -> Result<(), kube::Error> {
-        let namespace = note
+    async fn send(&mut self, object: String, pending: PendingEvent) -> Result<(), kube::Error> {
+        let namespace = pending
             .object
             .namespace
             .clone()
@@ -239,13 +241,13 @@ impl Sender {
         let api: Api<Event> = Api::namespaced(self.client.clone(), &namespace);
         let key = (
             object,
-            note.reason.clone(),
-            note.message.clone(),
-            note.object.field_path.clone(),
+            pending.reason.clone(),
+            pending.message.clone(),
+            pending.object.field_path.clone(),
         );
         if let Some(seen) = self.seen.get_mut(&key) {
             seen.count += 1;
-            let patch = json!({"count": seen.count, "lastTimestamp": Time(note.at)});
+            let patch = json!({"count": seen.count, "lastTimestamp": Time(pending.at)});
             match api
                 .patch(&seen.name, &PatchParams::default(), &Patch::Merge(patch))
                 .await
@@ -256,32 +258,32 @@ impl Sender {
         }
         let name = format!(
             "{}.{:x}",
-            note.object.name.clone().unwrap_or_default(),
-            note.at.as_nanosecond()
+            pending.object.name.clone().unwrap_or_default(),
+            pending.at.as_nanosecond()
         );
-        let event = self.event(&note, &name, namespace);
+        let event = self.event(&pending, &name, namespace);
         api.create(&PostParams::default(), &event).await?;
-        if self.seen.len() > REMEMBERED_LIMIT {
+        if self.seen.len() > MAX_CACHED_EVENTS {
             self.seen.clear();
         }
-        self.seen.insert(key, Seen { name, count: 1 });
+        self.seen.insert(key, EventCount { name, count: 1 });
         Ok(())
     }
 
-    fn event(&self, note: &Note, name: &str, namespace: String) -> Event {
+    fn event(&self, pending: &PendingEvent, name: &str, namespace: String) -> Event {
         Event {
             metadata: ObjectMeta {
                 name: Some(name.into()),
                 namespace: Some(namespace),
                 ..Default::default()
             },
-            involved_object: note.object.clone(),
-            type_: Some(if note.warning { "Warning" } else { "Normal" }.into()),
-            reason: Some(note.reason.to_string()),
-            message: Some(note.message.clone()),
+            involved_object: pending.object.clone(),
+            type_: Some(if pending.warning { "Warning" } else { "Normal" }.into()),
+            reason: Some(pending.reason.to_string()),
+            message: Some(pending.message.clone()),
             count: Some(1),
-            first_timestamp: Some(Time(note.at)),
-            last_timestamp: Some(Time(note.at)),
+            first_timestamp: Some(Time(pending.at)),
+            last_timestamp: Some(Time(pending.at)),
             source: Some(EventSource {
                 component: Some("kubelet".into()),
                 host: Some(self.host.clone()),

@@ -1,4 +1,6 @@
 //! `$(VAR)` references in commands, arguments and environment, as Kubernetes defines them. Pure.
+//!
+//! Upstream: `third_party/forked/golang/expansion`.
 
 /// Replaces each `$(NAME)` that `lookup` knows; an unknown one stays, and `$$` is a literal `$`.
 pub(crate) fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {

@@ -1,4 +1,6 @@
 //! The downward API: fields of a pod and resources of its containers as text. Pure.
+//!
+//! Upstream: `pkg/fieldpath`, `pkg/api/v1/resource`.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,6 @@
 //! The one call of the gRPC health-checking protocol that probes make.
+//!
+//! Upstream: `pkg/probe/grpc`.
 
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
@@ -30,7 +32,7 @@ pub(crate) enum GrpcHealthError {
     },
     #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
     Unimplemented(tonic::Status),
-    #[error("{}", crate::pull::describe(.0))]
+    #[error("{}", crate::cri::describe(.0))]
     Call(tonic::Status),
 }
 
@@ -51,7 +53,7 @@ pub(crate) async fn check(host: &str, port: u16, service: String) -> Result<bool
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let request = tonic::Request::new(HealthCheckRequest { service });
-    let answer =
+    let response =
         client
             .unary(request, path, codec)
             .await
@@ -59,5 +61,5 @@ pub(crate) async fn check(host: &str, port: u16, service: String) -> Result<bool
                 tonic::Code::Unimplemented => GrpcHealthError::Unimplemented(status),
                 _ => GrpcHealthError::Call(status),
             })?;
-    Ok(answer.into_inner().status == SERVING)
+    Ok(response.into_inner().status == SERVING)
 }

@@ -1,4 +1,6 @@
 //! The agent's `/healthz`: every check with its cause and fix. On loopback it is plain HTTP, for the node's own supervisor.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -17,7 +19,7 @@ pub(crate) const STARTUP: &str = "startup";
 
 /// Where a starting agent says what it waits for.
 pub(crate) fn startup_check(health: &Health) -> Check {
-    health.check(STARTUP, "wait, or mend what the other checks name")
+    health.check(STARTUP, "wait, or fix what the other checks report")
 }
 
 /// Serves `/healthz` on loopback until `stop`; nothing for port 0.

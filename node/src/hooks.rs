@@ -1,4 +1,6 @@
 //! Lifecycle hooks: what a container asks to be done after it started and before it is stopped.
+//!
+//! Upstream: `pkg/kubelet/lifecycle/handlers.go`.
 
 use std::time::Duration;
 
@@ -10,9 +12,9 @@ use crate::http_get::{GetError, Target};
 /// How hooks name themselves to the container.
 const USER_AGENT: &str = "kube-lifecycle/1.36";
 /// How long an HTTP hook may take; its caller's grace period limits it further.
-const HTTP_LIMIT: Duration = Duration::from_secs(60);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command may take where nothing else limits it.
-const EXEC_LIMIT: Duration = Duration::from_secs(24 * 3600);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a hook failed.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +25,7 @@ pub(crate) enum HookError {
         code: i32,
         stderr: String,
     },
-    #[error("{}", crate::pull::describe(.0))]
+    #[error("{}", crate::cri::describe(.0))]
     Runtime(tonic::Status),
     #[error("invalid port")]
     InvalidPort,
@@ -43,13 +45,13 @@ pub(crate) async fn run(
 ) -> Result<(), HookError> {
     if let Some(exec) = &hook.exec {
         let command = exec.command.clone().unwrap_or_default();
-        let shown = command.join(" ");
-        return match cri.exec_sync(id, command, EXEC_LIMIT).await {
-            Ok(answer) if answer.exit_code == 0 => Ok(()),
-            Ok(answer) => Err(HookError::Exited {
-                command: shown,
-                code: answer.exit_code,
-                stderr: String::from_utf8_lossy(&answer.stderr).into_owned(),
+        let command_line = command.join(" ");
+        return match cri.exec_sync(id, command, EXEC_TIMEOUT).await {
+            Ok(response) if response.exit_code == 0 => Ok(()),
+            Ok(response) => Err(HookError::Exited {
+                command: command_line,
+                code: response.exit_code,
+                stderr: String::from_utf8_lossy(&response.stderr).into_owned(),
             }),
             Err(status) => Err(HookError::Runtime(status)),
         };
@@ -58,7 +60,7 @@ pub(crate) async fn run(
         let unnamed = Container::default();
         let target = Target::new(container.unwrap_or(&unnamed), action, pod_ip)
             .ok_or(HookError::InvalidPort)?;
-        target.get(USER_AGENT, HTTP_LIMIT).await?;
+        target.get(USER_AGENT, HTTP_TIMEOUT).await?;
         return Ok(());
     }
     if let Some(sleep) = &hook.sleep {

@@ -1,4 +1,6 @@
 //! One HTTP GET to a container: what httpGet probes and hooks do. Certificates are not checked, as Kubernetes defines.
+//!
+//! Upstream: `pkg/probe/http`.
 
 mod redirect;
 

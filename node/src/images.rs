@@ -61,7 +61,7 @@ pub(crate) enum ImageError {
     #[error("containerd: {}", .0.message())]
     Api(#[from] tonic::Status),
     /// The processor has no built-in pause program.
-    #[error("there is no built-in pause image for the processor {0}")]
+    #[error("there is no built-in pause image for the architecture {0}")]
     Architecture(String),
     /// A file could not be read or written.
     #[error("{action} {path}: {source}")]
@@ -70,7 +70,7 @@ pub(crate) enum ImageError {
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },

@@ -1,5 +1,7 @@
-//! Settings of the whole kernel that pods count on, with the kubelet's values: a machine that fails starts anew, and memory may be asked
-//! for beyond what there is.
+//! Node-wide sysctls, with the kubelet's values: the machine reboots after a kernel panic, and memory may be
+//! overcommitted.
+//!
+//! Upstream: `pkg/kubelet/cm/container_manager_linux.go`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +15,7 @@ const SETTINGS: [(&str, i64); 6] = [
     ("vm/overcommit_memory", 1),
     // One container without memory is no reason to stop the machine.
     ("vm/panic_on_oom", 0),
-    // Seconds until the machine starts anew after a fault of the kernel, which is not gone on with.
+    // Seconds until the reboot after a kernel panic. An oops counts as a panic.
     ("kernel/panic", 10),
     ("kernel/panic_on_oops", 1),
     // Each container has a key of root's.

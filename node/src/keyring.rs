@@ -1,4 +1,6 @@
 //! Credentials for image registries out of pull Secrets, chosen by host and path as the kubelet does. Pure.
+//!
+//! Upstream: `pkg/credentialprovider/keyring.go`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

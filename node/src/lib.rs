@@ -1,7 +1,8 @@
 //! The node agent: what a kubelet, kube-proxy and CoreDNS do on a node, in one process that speaks only HTTPS to the API and CRI
 //! to the container runtime. It must not know the store or the control plane's code.
+//!
+//! Upstream: `pkg/kubelet`.
 
-mod abilities;
 mod address_leases;
 mod admission;
 mod allocation;
@@ -33,17 +34,18 @@ mod labels;
 mod log_rotation;
 mod logs;
 mod metrics;
-mod needs;
 mod node;
 mod objects;
 mod pleg;
 mod pod;
+mod preflight;
 mod probes;
 mod pull;
 mod references;
 mod resolv;
 mod resources;
 mod runtime;
+mod runtime_features;
 mod sandbox_config;
 mod self_fence;
 mod server;
@@ -66,9 +68,9 @@ pub use enroll::{
 pub use error::AgentError;
 pub use halt::{halt, wipe};
 pub use healthz::serve_healthz;
-pub use needs::{Lack, lacking_in_kernel, lacking_programs};
 pub use node::{EvictionHard, NameTaken, NodeKey};
 pub use node_io::find_program;
 pub use node_network::{CLUSTER_DNS_COMMAND, DnsError, ProxyMode, serve_cluster_dns};
+pub use preflight::{PreflightFailure, check_kernel, check_programs};
 pub use runtime::run;
 pub use volumes::remove_tree;

@@ -1,6 +1,8 @@
-//! Keeps containers' logs from filling the disk: a log that is too long is set aside, the runtime opens a new one, old ones are deleted.
+//! Keeps containers' logs from filling the disk: a log that is too long is rotated, the runtime opens a new one, old ones are deleted.
 //!
-//! CRI leaves this to the agent. Sizes are looked at in the kubelet's rhythm; a watch on every log would cost more than it saves.
+//! CRI leaves this to the agent. Sizes are polled at the kubelet's interval; a watch on every log would cost more than it saves.
+//!
+//! Upstream: `pkg/kubelet/logs`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +16,7 @@ use crate::{container_config, labels, sandbox_config};
 
 /// How often sizes are looked at, as the kubelet's `containerLogMonitorInterval`.
 pub(crate) const PERIOD: Duration = Duration::from_secs(10);
-/// A longer log is set aside, in bytes, as the kubelet's `containerLogMaxSize`.
+/// A longer log is rotated, in bytes, as the kubelet's `containerLogMaxSize`.
 pub(crate) const MAX_SIZE: u64 = 10 << 20;
 /// Logs of one container, the present one included, as the kubelet's `containerLogMaxFiles`.
 pub(crate) const MAX_FILES: usize = 5;
@@ -36,13 +38,13 @@ pub(crate) async fn run(cri: Cri) {
                 continue;
             }
             if let Err(error) = rotate(&cri, &container.id, &path).await {
-                tracing::warn!(%error, path = %path.display(), "cannot rotate a log");
+                tracing::warn!(%error, path = %path.display(), "failed to rotate a container log");
             }
         }
     }
 }
 
-/// Where the container's log is, as its labels tell.
+/// Where the container's log is, according to its labels.
 fn log_path(container: &Container) -> Option<PathBuf> {
     let get = |map: &HashMap<String, String>, key: &str| map.get(key).cloned();
     let label = |key: &str| get(&container.labels, key);
@@ -89,7 +91,7 @@ async fn rotate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
     Ok(())
 }
 
-/// Logs set aside beyond those that are kept.
+/// Logs rotated beyond those that are kept.
 fn surplus(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(Vec::new());

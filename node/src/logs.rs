@@ -1,6 +1,8 @@
 //! Containers' logs in CRI's format: one line of a stream, its time and a tag for lines that go on.
 //!
 //! It must not know who reads. Parsing is pure.
+//!
+//! Upstream: `staging/src/k8s.io/cri-client/pkg/logs`.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -24,7 +26,7 @@ pub(crate) fn link(
     std::os::unix::fs::symlink(log, link_path(namespace, pod, container, id))
 }
 
-/// Removes the log of a container that was removed, what was set aside of it, and the link to it.
+/// Removes the log of a container that was removed, what was rotated of it, and the link to it.
 pub(crate) fn remove(namespace: &str, pod: &str, container: &str, id: &str, log: &Path) {
     let _ = std::fs::remove_file(link_path(namespace, pod, container, id));
     let _ = std::fs::remove_file(log);

@@ -1,5 +1,7 @@
 //! What the agent counts of its own work, under the names that the kubelet, kube-proxy and Go's API client have for it, so that
 //! dashboards and alerts for them fit. One registry for the process, as a process has one page of metrics.
+//!
+//! Upstream: `pkg/kubelet/metrics`.
 
 mod timed;
 
@@ -16,11 +18,11 @@ use prometheus_client::registry::Registry;
 pub(crate) use timed::Timed;
 
 /// Bounds of times that are mostly short, in seconds.
-const SHORT: [f64; 13] = [
+const SHORT_BUCKETS: [f64; 13] = [
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 /// Bounds for what may have to pull images.
-const LONG: [f64; 16] = [
+const LONG_BUCKETS: [f64; 16] = [
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3600.0,
 ];
 
@@ -66,7 +68,7 @@ struct Termination {
 }
 
 fn short() -> Histogram {
-    Histogram::new(SHORT)
+    Histogram::new(SHORT_BUCKETS)
 }
 
 fn times<L: Clone + std::hash::Hash + Eq>() -> Family<L, Histogram> {
@@ -105,7 +107,7 @@ impl Metrics {
             runtime_errors: Family::default(),
             runtime_time: times(),
             pod_workers: times(),
-            pod_start: Histogram::new(LONG),
+            pod_start: Histogram::new(LONG_BUCKETS),
             terminations: Family::default(),
             relist: short(),
             relist_interval: short(),
@@ -143,15 +145,11 @@ impl Metrics {
         let name = "kubelet_runtime_operations_duration_seconds";
         all.register(
             name,
-            "Time of calls to the container runtime",
+            "Duration of calls to the container runtime",
             self.runtime_time.clone(),
         );
         let name = "kubelet_pod_worker_duration_seconds";
-        all.register(
-            name,
-            "Time to bring one pod closer to what it asks for",
-            self.pod_workers.clone(),
-        );
+        all.register(name, "Time to sync one pod", self.pod_workers.clone());
         let name = "kubelet_pod_start_duration_seconds";
         all.register(
             name,
@@ -159,25 +157,17 @@ impl Metrics {
             self.pod_start.clone(),
         );
         let name = "kubelet_pleg_relist_duration_seconds";
-        all.register(
-            name,
-            "Time to list all that the runtime has",
-            self.relist.clone(),
-        );
+        all.register(name, "Duration of a PLEG relist", self.relist.clone());
         let name = "kubelet_pleg_relist_interval_seconds";
         all.register(
             name,
-            "Time between two such lists",
+            "Interval between PLEG relists",
             self.relist_interval.clone(),
         );
         self.register_volumes();
         let all = &mut self.registry;
         let name = "kubeproxy_sync_proxy_rules_duration_seconds";
-        all.register(
-            name,
-            "Time to bring a change of Services into the kernel",
-            self.proxy.clone(),
-        );
+        all.register(name, "Time to sync the proxy rules", self.proxy.clone());
         let name = "rest_client_requests";
         all.register(
             name,
@@ -187,7 +177,7 @@ impl Metrics {
         let name = "rest_client_request_duration_seconds";
         all.register(
             name,
-            "Time until the API server answers",
+            "Latency of requests to the API server",
             self.api_time.clone(),
         );
     }
@@ -197,16 +187,16 @@ impl Metrics {
         let name = "storage_operation_duration_seconds";
         all.register(name, "Time to set up a volume", self.storage.clone());
         let name = "csi_operations_seconds";
-        let help = "Time until a driver of volumes answers";
+        let help = "Duration of CSI calls";
         all.register(name, help, self.drivers.clone());
         let name = "kubelet_image_volume_requested";
-        let help = "Images that containers have as volumes";
+        let help = "Image volumes requested";
         all.register(name, help, self.image_volumes.clone());
         let name = "kubelet_image_volume_mounted_succeed";
-        let help = "Those that could be mounted";
+        let help = "Image volumes mounted";
         all.register(name, help, self.image_volumes_mounted.clone());
         let name = "kubelet_image_volume_mounted_errors";
-        let help = "Those that could not";
+        let help = "Image volumes that failed to mount";
         all.register(name, help, self.image_volume_errors.clone());
     }
 }

@@ -1,4 +1,6 @@
 //! The node's own object: registered at start, its status kept true, its Lease renewed.
+//!
+//! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 
 mod disk;
 mod eviction;

@@ -1,7 +1,9 @@
-//! ConfigMaps, Secrets and claims that this node's pods refer to, each followed by its own watch (so the node needs no right to others).
+//! ConfigMaps, Secrets and claims that this node's pods refer to, each with its own watch (so the node needs no permission for others).
 //!
 //! It is here so that volumes follow their objects at once and nothing is fetched for every container start. A pod holds what it
 //! refers to; the last pod that lets go ends the watch. It must not know what the objects are used for.
+//!
+//! Upstream: `pkg/kubelet/util/manager/watch_based_manager.go`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -18,8 +20,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How long the first answer about an object may take, as the kubelet's.
-const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// How long the initial sync of an object may take, as the kubelet's.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why it is not known whether an object exists, in the kubelet's words.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +32,7 @@ pub(crate) enum CacheError {
     NotSynced { kind: String },
 }
 
-/// None until the first answer, then the object if it exists.
+/// None until the initial sync, then the object if it exists.
 type Value<K> = Option<Option<Arc<K>>>;
 
 struct Entry<K> {
@@ -39,7 +41,7 @@ struct Entry<K> {
     _watching: DropGuard,
 }
 
-/// Followed objects of one kind.
+/// Watched objects of one kind.
 pub(crate) struct Objects<K> {
     client: kube::Client,
     entries: Mutex<HashMap<(String, String), Entry<K>>>,
@@ -75,7 +77,7 @@ where
             let key = (namespace.to_string(), name.clone());
             let entry = entries
                 .entry(key)
-                .or_insert_with(|| self.follow(namespace, name));
+                .or_insert_with(|| self.start_watch(namespace, name));
             entry
                 .holders
                 .lock()
@@ -111,8 +113,7 @@ where
             let (namespace, name) = key;
             return Err(CacheError::NotRegistered { namespace, name });
         };
-        let known =
-            tokio::time::timeout(FIRST_ANSWER_LIMIT, receiver.wait_for(Option::is_some)).await;
+        let known = tokio::time::timeout(SYNC_TIMEOUT, receiver.wait_for(Option::is_some)).await;
         match known {
             Ok(Ok(value)) => Ok(value.clone().flatten()),
             _ => Err(CacheError::NotSynced {
@@ -121,7 +122,7 @@ where
         }
     }
 
-    fn follow(&self, namespace: &str, name: &str) -> Entry<K> {
+    fn start_watch(&self, namespace: &str, name: &str) -> Entry<K> {
         let (sender, value) = watch::channel(None);
         let holders: Arc<Mutex<HashMap<String, Arc<Notify>>>> = Arc::default();
         let cancel = CancellationToken::new();
@@ -142,7 +143,7 @@ where
                         to_wake.lock().values().for_each(|n| n.notify_one());
                     }
                     Some(Err(error)) => {
-                        tracing::debug!(%error, kind = %K::kind(&()), name, "watch")
+                        tracing::debug!(%error, kind = %K::kind(&()), name, "failed to watch an object that a pod refers to")
                     }
                     None => return,
                 }

@@ -1,8 +1,10 @@
-//! Tells workers that the runtime has news of their pods.
+//! The pod lifecycle event generator: wakes a pod's worker when the pod changes in the runtime.
 //!
-//! containerd's own event service tells of every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7
+//! containerd's own event service reports every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7
 //! hands each event to one reader, which may be that of an agent that has ended. A runtime with neither is listed every second. A
-//! slow listing goes on in any case, for what no event tells.
+//! slow listing goes on in any case, for what no event reports.
+//!
+//! Upstream: `pkg/kubelet/pleg`.
 
 mod containerd_events;
 
@@ -25,21 +27,21 @@ const LIST_PERIOD: Duration = Duration::from_secs(1);
 /// How often it is listed beside events.
 const SAFETY_PERIOD: Duration = Duration::from_secs(5);
 /// After an event: CRI's own view may follow a moment later than the event does.
-const AFTER_EVENT: [Duration; 3] = [
+const RELIST_DELAYS: [Duration; 3] = [
     Duration::from_millis(20),
     Duration::from_millis(200),
     Duration::from_secs(1),
 ];
-/// The most events that are answered with one listing.
-const EVENTS_AT_ONCE: usize = 256;
+/// The most events that one relist handles.
+const MAX_EVENTS_PER_RELIST: usize = 256;
 /// Wait before a broken stream is opened again.
 const REOPEN: Duration = Duration::from_secs(1);
 
 /// A reason to look: the id of what ended, if the event says so.
-type Reason = Option<String>;
+type Trigger = Option<String>;
 
-/// What a listing told.
-struct Listed {
+/// The result of a relist.
+struct Relist {
     changed: bool,
     /// Ids of containers and sandboxes that have not ended.
     alive: HashSet<String>,
@@ -48,7 +50,7 @@ struct Listed {
 /// Ids and states of all that is of one pod.
 type Signature = Vec<(String, i32)>;
 
-/// Follows the runtime until `stop`.
+/// Watches the runtime until `stop`.
 pub(crate) async fn run(cri: Cri, pods: Arc<Pods>, stop: CancellationToken) {
     let mut pleg = Pleg {
         cri,
@@ -56,7 +58,7 @@ pub(crate) async fn run(cri: Cri, pods: Arc<Pods>, stop: CancellationToken) {
         seen: HashMap::new(),
     };
     tokio::select! {
-        () = pleg.follow() => {}
+        () = pleg.watch_events() => {}
         () = stop.cancelled() => {}
     }
 }
@@ -68,7 +70,7 @@ struct Pleg {
 }
 
 impl Pleg {
-    async fn follow(&mut self) {
+    async fn watch_events(&mut self) {
         loop {
             // Opened as it is polled: containerd sends no response before its first event, and the timer must run meanwhile.
             let opened = futures::stream::once(events(self.cri.clone()));
@@ -77,8 +79,8 @@ impl Pleg {
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
-                    reasons = events.next() => match reasons {
-                        Some(reasons) => self.answer(&reasons).await,
+                    triggers = events.next() => match triggers {
+                        Some(triggers) => self.relist_until_reflected(&triggers).await,
                         None => break,
                     },
                     _ = ticks.tick() => self.compare().await,
@@ -90,13 +92,13 @@ impl Pleg {
         }
     }
 
-    /// Lists until the listing shows what the events told.
-    async fn answer(&mut self, reasons: &[Reason]) {
-        let mut unknown: Vec<&String> = reasons.iter().flatten().collect();
+    /// Lists until the listing shows what the events reported.
+    async fn relist_until_reflected(&mut self, triggers: &[Trigger]) {
+        let mut unknown: Vec<&String> = triggers.iter().flatten().collect();
         unknown.retain(|id| !self.has_seen(id));
-        for pause in AFTER_EVENT {
+        for pause in RELIST_DELAYS {
             tokio::time::sleep(pause).await;
-            if self.list().await.is_some_and(|l| answers(reasons, &l)) {
+            if self.list().await.is_some_and(|l| reflects(triggers, &l)) {
                 break;
             }
         }
@@ -124,12 +126,12 @@ impl Pleg {
             }
         }
         for uid in left {
-            self.clear_away(uid).await;
+            self.clean_up_orphan(uid).await;
         }
     }
 
     /// A creation that was cancelled may still have succeeded, and a removal may have failed.
-    async fn clear_away(&self, uid: &str) {
+    async fn clean_up_orphan(&self, uid: &str) {
         let selector = [(labels::POD_UID, uid)];
         let sandboxes = self.cri.list_sandboxes(&selector).await;
         let containers = self.cri.list_containers(&selector).await;
@@ -138,19 +140,19 @@ impl Pleg {
         let sandboxes = sandboxes.map(|s| (s.labels, s.annotations));
         let mut all = sandboxes.chain(containers.map(|c| (c.labels, c.annotations)));
         if let Some((labels, annotations)) = all.next() {
-            self.pods.clear_away(&labels, &annotations);
+            self.pods.clean_up_orphan(&labels, &annotations);
         }
     }
 
     /// Lists everything once and wakes those that changed.
-    async fn list(&mut self) -> Option<Listed> {
+    async fn list(&mut self) -> Option<Relist> {
         let begun = Instant::now();
         let mut now: HashMap<String, Signature> = HashMap::new();
         let (sandboxes, containers) =
             match tokio::join!(self.cri.list_sandboxes(&[]), self.cri.list_containers(&[])) {
                 (Ok(sandboxes), Ok(containers)) => (sandboxes, containers),
                 (Err(error), _) | (_, Err(error)) => {
-                    tracing::debug!(%error, "cannot list the runtime's containers");
+                    tracing::debug!(%error, "failed to list the runtime's containers");
                     return None;
                 }
             };
@@ -188,23 +190,23 @@ impl Pleg {
         let changed = !changed.is_empty();
         self.seen = now;
         if changed {
-            self.pods.announce();
+            self.pods.notify_runtime_change();
         }
-        Some(Listed { changed, alive })
+        Some(Relist { changed, alive })
     }
 }
 
-/// Whether the listing shows what the events told. Another change in it does not: a pod that is new to the listing would hide that
+/// Whether the listing shows what the events reported. Another change in it does not: a pod that is new to the listing would hide that
 /// its container has ended since.
-fn answers(reasons: &[Reason], listed: &Listed) -> bool {
-    reasons.iter().all(|reason| match reason {
+fn reflects(triggers: &[Trigger], listed: &Relist) -> bool {
+    triggers.iter().all(|reason| match reason {
         Some(id) => !listed.alive.contains(id),
         None => listed.changed,
     })
 }
 
 /// The runtime's reasons to look. The stream ends when the connection does.
-async fn events(cri: Cri) -> BoxStream<'static, Vec<Reason>> {
+async fn events(cri: Cri) -> BoxStream<'static, Vec<Trigger>> {
     let Ok(version) = cri.version().await else {
         return futures::stream::empty().boxed();
     };
@@ -218,9 +220,9 @@ async fn events(cri: Cri) -> BoxStream<'static, Vec<Reason>> {
         })
     };
     match opened {
-        Ok(stream) => stream.ready_chunks(EVENTS_AT_ONCE).boxed(),
+        Ok(stream) => stream.ready_chunks(MAX_EVENTS_PER_RELIST).boxed(),
         Err(error) if error.code() == tonic::Code::Unimplemented => {
-            tracing::info!(%error, "the runtime has no events: it is listed every second");
+            tracing::info!(%error, "the container runtime has no event stream; relisting every second");
             let ticks = futures::stream::repeat(()).then(|()| tokio::time::sleep(LIST_PERIOD));
             ticks.map(|()| Vec::new()).boxed()
         }
@@ -234,10 +236,10 @@ mod tests {
 
     #[test]
     fn an_end_is_answered_when_the_listing_shows_it() {
-        let check = |reasons: &[Reason], changed, alive: &[&str], expect| {
+        let check = |triggers: &[Trigger], changed, alive: &[&str], expect| {
             let alive = alive.iter().map(ToString::to_string).collect();
-            let listed = Listed { changed, alive };
-            assert_eq!(answers(reasons, &listed), expect, "{reasons:?}");
+            let listed = Relist { changed, alive };
+            assert_eq!(reflects(triggers, &listed), expect, "{triggers:?}");
         };
         check(&[Some("a".into())], true, &["a"], false);
         check(&[Some("a".into())], false, &["b"], true);

@@ -1,6 +1,8 @@
 //! One pod on this node: what is seen of it, what to do next, and the task that does it.
 //!
 //! `decide` and `status` are pure; `worker`, `effects` and `terminate` touch the world. Nothing here knows how pods reach the node.
+//!
+//! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/kuberuntime`.
 
 mod actions;
 pub(crate) mod backoff;

@@ -1,6 +1,8 @@
 //! Probes of running containers: one task each, its own timer, thresholds as Kubernetes defines. Results wake the pod's worker.
 //!
 //! It must not know what a result leads to.
+//!
+//! Upstream: `pkg/kubelet/prober`.
 
 mod check;
 mod count;
@@ -24,7 +26,7 @@ use crate::pod::spec;
 use check::Outcome;
 use count::Counter;
 
-pub(crate) use count::{BOUNDS, ProbeCounts, Times, probe_counts};
+pub(crate) use count::{BOUNDS, Durations, ProbeCounts, probe_counts};
 
 /// Which of a container's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +78,7 @@ pub(crate) struct Probes {
 /// Dropping a guard ends its tasks.
 struct Running {
     /// What may end the container: startup and liveness.
-    judging: Option<DropGuard>,
+    liveness_and_startup: Option<DropGuard>,
     _readiness: DropGuard,
 }
 
@@ -98,7 +100,7 @@ impl Probes {
     }
 
     /// Probes exactly the containers that run.
-    pub(crate) fn follow(&mut self, pod: &Pod, containers: &[observed::Container], pod_ip: &str) {
+    pub(crate) fn sync(&mut self, pod: &Pod, containers: &[observed::Container], pod_ip: &str) {
         let alive: Vec<&observed::Container> = containers
             .iter()
             .filter(|c| c.state == State::Running)
@@ -109,20 +111,20 @@ impl Probes {
             .lock()
             .retain(|id, _| alive.iter().any(|c| c.id == *id));
         for container in alive {
-            let Some(definition) = spec::container(pod, &container.name) else {
+            let Some(container_spec) = spec::container(pod, &container.name) else {
                 continue;
             };
             if !self.running.contains_key(&container.id) {
-                let running = self.start(pod, definition, container, pod_ip);
+                let running = self.start(pod, container_spec, container, pod_ip);
                 self.running.insert(container.id.clone(), running);
             }
         }
     }
 
     /// The containers are being stopped: no probe shall end them, but others must know for how long they can be asked.
-    pub(crate) fn stop_judging(&mut self) {
+    pub(crate) fn stop_liveness_and_startup(&mut self) {
         for running in self.running.values_mut() {
-            running.judging = None;
+            running.liveness_and_startup = None;
         }
     }
 
@@ -134,23 +136,24 @@ impl Probes {
     fn start(
         &self,
         pod: &Pod,
-        definition: &Container,
+        container_spec: &Container,
         container: &observed::Container,
         pod_ip: &str,
     ) -> Running {
-        let (judging, readiness) = (CancellationToken::new(), CancellationToken::new());
-        let has_startup = definition.startup_probe.is_some();
+        let (liveness_and_startup, readiness) =
+            (CancellationToken::new(), CancellationToken::new());
+        let has_startup = container_spec.startup_probe.is_some();
         let (started, startup_done) = watch::channel(!has_startup);
         let started = Arc::new(started);
         for kind in [Kind::Startup, Kind::Liveness, Kind::Readiness] {
-            let Some(probe) = kind.of(definition) else {
+            let Some(probe) = kind.of(container_spec) else {
                 continue;
             };
             let task = Task {
                 kind,
                 probe: probe.clone(),
                 pod: Arc::new(pod.clone()),
-                definition: definition.clone(),
+                container_spec: container_spec.clone(),
                 id: container.id.clone(),
                 started_at: observed::timestamp(container.started_at)
                     .unwrap_or_else(Timestamp::now),
@@ -162,7 +165,7 @@ impl Probes {
             };
             let cancel = match kind {
                 Kind::Readiness => readiness.clone(),
-                Kind::Startup | Kind::Liveness => judging.clone(),
+                Kind::Startup | Kind::Liveness => liveness_and_startup.clone(),
             };
             let (started, startup_done) = (started.clone(), startup_done.clone());
             tokio::spawn(
@@ -176,7 +179,7 @@ impl Probes {
             );
         }
         Running {
-            judging: Some(judging.drop_guard()),
+            liveness_and_startup: Some(liveness_and_startup.drop_guard()),
             _readiness: readiness.drop_guard(),
         }
     }
@@ -186,7 +189,7 @@ struct Task {
     kind: Kind,
     probe: Probe,
     pod: Arc<Pod>,
-    definition: Container,
+    container_spec: Container,
     id: String,
     started_at: Timestamp,
     pod_ip: String,
@@ -217,7 +220,7 @@ impl Task {
         let mut ticks = tokio::time::interval(seconds(self.probe.period_seconds, 10));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut streak = Streak::default();
-        let counter = Counter::new(&self.pod, &self.definition.name, self.kind.name());
+        let counter = Counter::new(&self.pod, &self.container_spec.name, self.kind.name());
         loop {
             ticks.tick().await;
             let begun = Instant::now();
@@ -257,13 +260,13 @@ impl Task {
         let outcome = check::check(
             &self.cri,
             &self.probe,
-            &self.definition,
+            &self.container_spec,
             &self.id,
             &self.pod_ip,
             limit,
         )
         .await;
-        let name = Some(self.definition.name.as_str());
+        let name = Some(self.container_spec.name.as_str());
         match outcome {
             Outcome::Success => Some(true),
             Outcome::Warning(why) => {

@@ -1,4 +1,6 @@
 //! Gets an image onto the node by its pull policy, with backoff between failures.
+//!
+//! Upstream: `pkg/kubelet/images/image_manager.go`.
 
 mod records;
 
@@ -10,7 +12,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff;
 
-use crate::cri::Cri;
+use crate::cri::{Cri, describe};
 use crate::env::Sources;
 use crate::error::aggregate;
 use crate::events::Recorder;
@@ -54,9 +56,9 @@ pub(crate) struct PullBackoff {
     failures: HashMap<String, (Backoff, Timestamp, String)>,
 }
 
-/// An image that a pod asks for.
+/// An image to pull, with its pull policy.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct ImageRequest<'a> {
     pub(crate) image: &'a str,
     /// Empty for what follows from the image's tag.
     pub(crate) policy: &'a str,
@@ -64,9 +66,9 @@ pub(crate) struct Wanted<'a> {
     pub(crate) container: Option<&'a str>,
 }
 
-impl<'a> Wanted<'a> {
-    pub(crate) fn by_container(container: &'a Container) -> Wanted<'a> {
-        Wanted {
+impl<'a> ImageRequest<'a> {
+    pub(crate) fn by_container(container: &'a Container) -> ImageRequest<'a> {
+        ImageRequest {
             image: container.image.as_deref().unwrap_or_default(),
             policy: container.image_pull_policy.as_deref().unwrap_or_default(),
             container: Some(&container.name),
@@ -98,7 +100,7 @@ pub(crate) struct Pull<'a> {
     pub(crate) recorder: &'a Recorder,
     pub(crate) records: &'a PullRecords,
     pub(crate) pod: &'a Pod,
-    pub(crate) wanted: Wanted<'a>,
+    pub(crate) image_request: ImageRequest<'a>,
     pub(crate) sources: &'a Sources,
     pub(crate) sandbox: cri::PodSandboxConfig,
 }
@@ -106,7 +108,7 @@ pub(crate) struct Pull<'a> {
 impl Pull<'_> {
     /// The image on this node, pulled if the policy says so.
     pub(crate) async fn ensure(self, backoff: &mut PullBackoff) -> Result<cri::Image, PullError> {
-        let (image, name) = (self.wanted.image, self.wanted.container);
+        let (image, name) = (self.image_request.image, self.image_request.container);
         let present = self.cri.image_status(image).await.map_err(|status| {
             let message = format!("Failed to inspect image \"{image}\": {}", status.message());
             self.recorder
@@ -116,7 +118,7 @@ impl Pull<'_> {
                 retry_at: None,
             }
         })?;
-        let policy = self.wanted.policy();
+        let policy = self.image_request.policy();
         let credentials = self.credentials(image);
         let usable = present
             .filter(|found| policy != "Always" && self.records.allows(image, found, &credentials));
@@ -162,7 +164,7 @@ impl Pull<'_> {
         credentials: &[Credential],
         backoff: &mut PullBackoff,
     ) -> Result<cri::Image, PullError> {
-        let name = self.wanted.container;
+        let name = self.image_request.container;
         let now = Timestamp::now();
         if let Some((b, failed_at, why)) = backoff.failures.get(image)
             && let Some(until) = b.until(*failed_at, now)
@@ -234,7 +236,7 @@ impl Pull<'_> {
 
     fn failed(&self, image: &str, why: String, backoff: &mut PullBackoff) -> PullError {
         let now = Timestamp::now();
-        let name = self.wanted.container;
+        let name = self.image_request.container;
         self.recorder.warning(
             self.pod,
             name,
@@ -253,15 +255,6 @@ impl Pull<'_> {
     }
 }
 
-/// A runtime's error as the kubelet shows it.
-pub(crate) fn describe(status: &tonic::Status) -> String {
-    format!(
-        "rpc error: code = {:?} desc = {}",
-        status.code(),
-        status.message()
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -273,7 +266,11 @@ mod tests {
                 image: Some(image.into()),
                 ..Default::default()
             };
-            assert_eq!(Wanted::by_container(&container).policy(), expect, "{image}");
+            assert_eq!(
+                ImageRequest::by_container(&container).policy(),
+                expect,
+                "{image}"
+            );
         };
         check("a", "Always");
         check("a:latest", "Always");

@@ -1,4 +1,6 @@
-//! Which ConfigMaps, Secrets and PersistentVolumeClaims a pod's definition refers to. Pure.
+//! Which ConfigMaps, Secrets and PersistentVolumeClaims a pod's spec refers to. Pure.
+//!
+//! Upstream: `pkg/api/v1/pod/util.go`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! A pod's DNS configuration and hostname by its policies. Pure: the node's own `resolv.conf` is handed in as text.
+//!
+//! Upstream: `pkg/kubelet/network/dns`.
 
 use k8s_cri::v1::DnsConfig;
 use k8s_openapi::api::core::v1::Pod;

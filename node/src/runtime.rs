@@ -2,6 +2,8 @@
 //!
 //! The container runtime, the pod network, the service proxy and DNS start at once, from what is on the disk: they need no master,
 //! and none waits for another. Only `pods` waits, for the runtime and for the node's registration (docs/nodes.md).
+//!
+//! Upstream: `cmd/kubelet/app/server.go`.
 
 mod network;
 mod pods;
@@ -24,10 +26,10 @@ use crate::node::{Heartbeat, LeaseHolder, Machine, Registrar, probe_disk};
 use crate::self_fence::Contact;
 use crate::shared::HostPorts;
 use crate::tasks::{Outcome, Tasks};
-use crate::{abilities, kernel_settings, known_servers, server};
+use crate::{kernel_settings, known_servers, runtime_features, server};
 
 /// How long the agent's tasks may take to end.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the node agent until `shutdown`. Containers keep running when it ends: the next start takes them over.
 ///
@@ -81,9 +83,9 @@ async fn run_once(
     };
     stop.cancel();
     tasks.tracker.close();
-    let ended = tokio::time::timeout(STOP_LIMIT, tasks.tracker.wait()).await;
+    let ended = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.tracker.wait()).await;
     if ended.is_err() {
-        tracing::warn!("some of the node agent's tasks did not end in time");
+        tracing::warn!("some of the node agent's tasks did not stop in time");
     }
     outcome
 }
@@ -96,7 +98,7 @@ struct Agent {
     servers: Servers,
     machine: Machine,
     runtime: Runtime,
-    abilities: abilities::Current,
+    runtime_features: runtime_features::SharedFeatures,
     recorder: Recorder,
     registrar: Arc<Registrar>,
     services: Arc<ServiceCache>,
@@ -116,7 +118,7 @@ impl Agent {
         // Whoever writes there first reports a failure, and tries again.
         let _ = std::fs::create_dir_all(&config.data_dir);
         kernel_settings::apply();
-        crate::halt::note(&config);
+        crate::halt::save_dns_address(&config);
         let machine = Machine::read(&config.data_dir);
         let registrar = Registrar::new(
             client.clone(),
@@ -127,7 +129,7 @@ impl Agent {
         let (host_ports, host_ports_now) = HostPorts::new();
         let agent = Agent {
             runtime: Runtime::new(&config)?,
-            abilities: abilities::Current::default(),
+            runtime_features: runtime_features::SharedFeatures::default(),
             recorder: Recorder::start(client.clone(), &config.node_name, &tasks),
             registrar: Arc::new(registrar),
             services: Arc::new(ServiceCache::empty()),
@@ -151,7 +153,7 @@ impl Agent {
         agent
             .tasks
             .keep("servers-watch", known, |(services, servers, kept)| {
-                known_servers::follow(services, servers, kept)
+                known_servers::watch(services, servers, kept)
             });
         if let Some((enrolled, settings)) = joined {
             agent.start_enrolled(enrolled, settings);
@@ -182,7 +184,7 @@ impl Agent {
             machine: self.machine.clone(),
             cri: self.runtime.cri.clone(),
             recorder: self.recorder.clone(),
-            abilities: self.abilities.clone(),
+            runtime_features: self.runtime_features.clone(),
             registration: self.registrar.state.subscribe(),
         };
         tasks.keep("node-status", heartbeat, Heartbeat::run);

@@ -1,4 +1,6 @@
 //! A pod's sandbox in CRI's terms. Pure.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`.
 
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, SELinuxOptions, SeccompProfile};
@@ -18,7 +20,7 @@ pub(crate) fn log_directory(namespace: &str, name: &str, uid: &str) -> String {
 }
 
 /// What a sandbox gets from its node.
-pub(crate) struct Given<'a> {
+pub(crate) struct SandboxInputs<'a> {
     pub(crate) dns: &'a ClusterDns,
     pub(crate) cgroup_parent: &'a str,
     /// Whose user ids the pod has.
@@ -26,8 +28,12 @@ pub(crate) struct Given<'a> {
 }
 
 /// The sandbox to create for the `attempt`th time.
-pub(crate) fn sandbox_config(pod: &Pod, attempt: u32, given: &Given<'_>) -> cri::PodSandboxConfig {
-    let dns = given.dns;
+pub(crate) fn sandbox_config(
+    pod: &Pod,
+    attempt: u32,
+    inputs: &SandboxInputs<'_>,
+) -> cri::PodSandboxConfig {
+    let dns = inputs.dns;
     let (name, namespace, uid) = (spec::name(pod), spec::namespace(pod), spec::uid(pod));
     let (hostname, domain) = resolv::hostname(pod, &dns.domain);
     let fqdn = pod
@@ -67,7 +73,7 @@ pub(crate) fn sandbox_config(pod: &Pod, attempt: u32, given: &Given<'_>) -> cri:
             .unwrap_or_default()
             .into_iter()
             .collect(),
-        linux: Some(linux(pod, given)),
+        linux: Some(linux(pod, inputs)),
         windows: None,
     }
 }
@@ -161,16 +167,16 @@ pub(crate) fn selinux(options: &SELinuxOptions) -> cri::SeLinuxOption {
     }
 }
 
-fn linux(pod: &Pod, given: &Given<'_>) -> cri::LinuxPodSandboxConfig {
+fn linux(pod: &Pod, inputs: &SandboxInputs<'_>) -> cri::LinuxPodSandboxConfig {
     let context = spec::security_context(pod).cloned().unwrap_or_default();
     let is_privileged = |c: &k8s_openapi::api::core::v1::Container| {
         c.security_context.as_ref().and_then(|s| s.privileged) == Some(true)
     };
     let sum = resources::pod_resources(pod);
     cri::LinuxPodSandboxConfig {
-        cgroup_parent: given.cgroup_parent.into(),
+        cgroup_parent: inputs.cgroup_parent.into(),
         security_context: Some(cri::LinuxSandboxSecurityContext {
-            namespace_options: Some(namespaces(pod, given.users)),
+            namespace_options: Some(namespaces(pod, inputs.users)),
             selinux_options: context.se_linux_options.as_ref().map(selinux),
             run_as_user: context.run_as_user.map(|value| cri::Int64Value { value }),
             // CRI refuses a group without a user.
@@ -216,12 +222,12 @@ mod tests {
             "spec": {"hostPID": true, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]}]}}))
         .expect("a pod");
         let users = cri::UserNamespace::default();
-        let given = Given {
+        let inputs = SandboxInputs {
             dns: &ClusterDns::default(),
             cgroup_parent: "/kubepods/podu",
             users: &users,
         };
-        let config = sandbox_config(&pod, 2, &given);
+        let config = sandbox_config(&pod, 2, &inputs);
         assert_eq!(config.log_directory, "/var/log/pods/n_p_u");
         assert_eq!(
             config.labels.get(labels::POD_UID).map(String::as_str),

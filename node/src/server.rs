@@ -1,5 +1,7 @@
 //! The agent's API: what the API server asks of a node for logs, exec, port-forward and statistics. TLS; every request is
 //! authenticated and authorized by the cluster.
+//!
+//! Upstream: `pkg/kubelet/server`.
 
 mod auth;
 mod channels;
@@ -42,7 +44,7 @@ use crate::shared::Shared;
 use crate::tls;
 
 /// How long a peer may take for the TLS handshake.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What handlers use.
 #[derive(Clone)]
@@ -85,7 +87,7 @@ pub(crate) async fn bind(config: &AgentConfig) -> Result<Listeners, AgentError> 
     })
 }
 
-/// Answers until `stop`.
+/// Serves until `stop`.
 pub(crate) async fn serve(
     listeners: Listeners,
     shared: Arc<Shared>,
@@ -122,17 +124,21 @@ async fn connection(stream: TcpStream, router: Router, shared: Arc<Shared>) {
     // Read for each connection, so that a renewed certificate is shown at once.
     let listener = match tls::server_config(&config.serving_identity, &config.client_ca) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "no serving certificate"),
+        Err(error) => {
+            return tracing::error!(%error, "failed to load the kubelet serving certificate");
+        }
     };
     let tls = TlsAcceptor::from(Arc::new(listener.config));
-    let stream = match tokio::time::timeout(HANDSHAKE_LIMIT, tls.accept(stream)).await {
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake"),
+        Ok(Err(error)) => {
+            return tracing::debug!(%error, "TLS handshake with a client of the kubelet API failed");
+        }
         Err(_) => return,
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    // As for a kubelet, one that nobody vouches for is none: its holder may have a token, or is told that it needs one.
-    let peer = if listener.trust.vouches_for(certificates) {
+    // As for a kubelet, a certificate that does not verify is ignored: the client may still have a token, or gets a 401.
+    let peer = if listener.trust.verifies(certificates) {
         let owned = certificates.iter().map(|c| c.clone().into_owned());
         PeerCertificates(owned.collect())
     } else {
@@ -144,8 +150,8 @@ async fn connection(stream: TcpStream, router: Router, shared: Arc<Shared>) {
     connections::speak(stream, router, mark).await;
 }
 
-/// A plain-text error, as the kubelet answers it.
-fn refuse(code: StatusCode, message: impl Into<String>) -> Response {
+/// A plain-text error response, like the kubelet's.
+fn error_response(code: StatusCode, message: impl Into<String>) -> Response {
     (code, message.into()).into_response()
 }
 
@@ -157,7 +163,7 @@ impl Context {
         pod: &str,
         container: &str,
     ) -> Result<String, Box<Response>> {
-        let not_found = |message: String| Box::new(refuse(StatusCode::NOT_FOUND, message));
+        let not_found = |message: String| Box::new(error_response(StatusCode::NOT_FOUND, message));
         let found = self
             .pods
             .find(namespace, pod)
@@ -172,7 +178,7 @@ impl Context {
             .list_containers(&selector)
             .await
             .map_err(|status| {
-                Box::new(refuse(
+                Box::new(error_response(
                     StatusCode::INTERNAL_SERVER_ERROR,
                     status.message().to_string(),
                 ))

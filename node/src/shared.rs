@@ -1,4 +1,4 @@
-//! What all pods of the node share: the ways to API, runtime and kernel. Built once, in `runtime`.
+//! What all pods of the node share: access to the API, the runtime and the kernel. Built once, in `runtime`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +9,7 @@ use node_network::{HostPort, LocalNode, Protocol, ServiceCache};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::abilities;
-use crate::admission::{self, Allowlist, Refusal, Situation};
+use crate::admission::{self, AdmitAttributes, Allowlist, Rejection};
 use crate::allocation::Allocations;
 use crate::cgroups::Cgroups;
 use crate::config::AgentConfig;
@@ -26,8 +25,9 @@ use crate::pod::status::NodeFacts;
 use crate::pull::PullRecords;
 use crate::references::{References, references};
 use crate::resolv::ClusterDns;
+use crate::runtime_features;
 use crate::self_fence::Contact;
-use crate::tunnel::PodPlaces;
+use crate::tunnel::TunnelTargets;
 use crate::user_ids::UserIds;
 use crate::volumes::{ImageVolumes, LocalVolumes, SharedVolumes};
 
@@ -39,7 +39,7 @@ pub(crate) struct Shared {
     pub(crate) recorder: Recorder,
     pub(crate) volumes: SharedVolumes,
     pub(crate) image_volumes: ImageVolumes,
-    /// Those that lie on this node.
+    /// The built-in driver of node-local volumes.
     pub(crate) local_volumes: LocalVolumes,
     pub(crate) config_maps: Objects<ConfigMap>,
     pub(crate) secrets: Objects<Secret>,
@@ -58,7 +58,7 @@ pub(crate) struct Shared {
     pub(crate) node: watch::Sender<Arc<Node>>,
     /// What the machine gives to pods: thousandths of a CPU, else whole units.
     pub(crate) allocatable: BTreeMap<String, i64>,
-    pub(crate) abilities: abilities::Current,
+    pub(crate) runtime_features: runtime_features::SharedFeatures,
     /// Whether the kernel has AppArmor.
     pub(crate) app_armor: bool,
     pub(crate) sysctls: Allowlist,
@@ -66,8 +66,8 @@ pub(crate) struct Shared {
     pub(crate) pull_records: PullRecords,
     pub(crate) host_ports: Arc<HostPorts>,
     /// Where masters may be connected with pods.
-    pub(crate) pod_places: PodPlaces,
-    /// What ends pods while no master can be reached; none unless the agent was told to.
+    pub(crate) pod_places: TunnelTargets,
+    /// What ends pods while no master can be reached; none unless self-fencing is configured.
     pub(crate) self_fence: Option<Contact>,
 }
 
@@ -104,39 +104,42 @@ impl Shared {
     }
 
     /// Whether the node takes a pod that is new here.
-    pub(crate) async fn admit(&self, pod: &Pod) -> Result<(), Refusal> {
-        let judged = self.judge(pod);
-        if !judged.as_ref().is_err_and(Refusal::is_about_the_object) {
-            return judged;
+    pub(crate) async fn admit(&self, pod: &Pod) -> Result<(), Rejection> {
+        let result = self.run_admit_checks(pod);
+        if !result
+            .as_ref()
+            .is_err_and(Rejection::depends_on_node_object)
+        {
+            return result;
         }
         // A label or taint may have changed just before the pod was sent here.
         let nodes: Api<Node> = Api::all(self.client.clone());
         match nodes.get(&self.config.node_name).await {
             Ok(node) => {
                 self.node.send_replace(Arc::new(node));
-                self.judge(pod)
+                self.run_admit_checks(pod)
             }
-            Err(_) => judged,
+            Err(_) => result,
         }
     }
 
-    fn judge(&self, pod: &Pod) -> Result<(), Refusal> {
+    fn run_admit_checks(&self, pod: &Pod) -> Result<(), Rejection> {
         let node = self.node.borrow().clone();
-        let situation = Situation {
+        let attributes = AdmitAttributes {
             node: &node,
             allocatable: &self.allocatable,
             others: &self.allocations.pods(),
-            abilities: &self.abilities.read(),
+            runtime_features: &self.runtime_features.read(),
             app_armor: self.app_armor,
             sysctls: &self.sysctls,
         };
-        admission::admit(pod, &situation)
+        admission::admit(pod, &attributes)
     }
 
     /// Brings the weights of the classes of pods in line with what their pods ask for now.
-    pub(crate) fn weigh_classes(&self) {
-        let (node, burstable) = self.allocations.processors();
-        self.cgroups.weigh_classes(node, burstable);
+    pub(crate) fn update_qos_cgroups(&self) {
+        let (node, burstable) = self.allocations.cpu_millis();
+        self.cgroups.update_qos_cgroups(node, burstable);
     }
 
     /// The downward API's view of the node for a pod with these addresses.
@@ -153,14 +156,14 @@ impl Shared {
     }
 }
 
-/// Ports of the node that lead to pods, by pod; the service proxy follows them.
+/// Ports of the node that lead to pods, by pod; the service proxy watches them.
 pub(crate) struct HostPorts {
     by_pod: Mutex<BTreeMap<String, Vec<HostPort>>>,
     sender: watch::Sender<Vec<HostPort>>,
 }
 
 impl HostPorts {
-    /// None yet, and what follows them.
+    /// None yet, and a receiver that watches them.
     pub(crate) fn new() -> (HostPorts, watch::Receiver<Vec<HostPort>>) {
         let (sender, receiver) = watch::channel(Vec::new());
         (

@@ -6,6 +6,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tls_verify::{RequestClientCert, SkipVerify};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::{Identity, Pem};
@@ -75,18 +76,18 @@ pub(crate) fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfi
     Ok(config)
 }
 
-/// The agent as a server, and whom it believes.
+/// The agent as a server, and the CA of its clients.
 pub(crate) struct Listener {
     pub(crate) config: ServerConfig,
-    pub(crate) trust: Trust,
+    pub(crate) trust: ClientCa,
 }
 
-/// The authority of those who may show a certificate in place of a token.
-pub(crate) struct Trust(Arc<dyn ClientCertVerifier>);
+/// Verifies the certificates of clients that present one instead of a token.
+pub(crate) struct ClientCa(Arc<dyn ClientCertVerifier>);
 
-impl Trust {
+impl ClientCa {
     /// Whether the chain, the peer's own certificate first, is good now.
-    pub(crate) fn vouches_for(&self, chain: &[CertificateDer<'_>]) -> bool {
+    pub(crate) fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
         chain.split_first().is_some_and(|(own, others)| {
             let now = UnixTime::now();
             self.0.verify_client_cert(own, others, now).is_ok()
@@ -94,8 +95,8 @@ impl Trust {
     }
 }
 
-/// The agent as a server. In the handshake a client only proves that it holds its certificate's key: who is not vouched for by
-/// `client_ca` shall get an answer, not a broken connection.
+/// The agent as a server. In the handshake a client only proves that it holds its certificate's key: a client that is not signed by
+/// `client_ca` gets an HTTP response, not a broken connection.
 pub(crate) fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, AgentError> {
     let bad = identity_error("serving identity");
     let verifier =
@@ -106,120 +107,17 @@ pub(crate) fn server_config(identity: &Identity, client_ca: &Pem) -> Result<List
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|e| bad(&e))?
-        .with_client_cert_verifier(Arc::new(unverified::AnyClient(verifier.clone())))
+        .with_client_cert_verifier(Arc::new(RequestClientCert::new(
+            verifier.root_hint_subjects().to_vec(),
+        )))
         .with_single_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
         .map_err(|e| bad(&e))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let trust = Trust(verifier);
+    let trust = ClientCa(verifier);
     Ok(Listener { config, trust })
 }
 
 /// A client that trusts every certificate: what probes of a pod's own HTTPS port do.
 pub(crate) fn unverified_client_config() -> ClientConfig {
-    let verifier = Arc::new(unverified::TrustAll(provider()));
-    ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default versions")
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth()
-}
-
-mod unverified {
-    //! Verifiers that accept any certificate.
-
-    use std::sync::Arc;
-
-    use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-    use rustls::crypto::CryptoProvider;
-    use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-    use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-    use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-
-    /// Believes whoever answers. It reads no certificate: servers use some that rustls cannot (version 1, unknown extensions), and a
-    /// key that anybody can have made proves nothing.
-    #[derive(Debug)]
-    pub(super) struct TrustAll(pub(super) Arc<CryptoProvider>);
-
-    impl ServerCertVerifier for TrustAll {
-        fn verify_server_cert(
-            &self,
-            _: &CertificateDer<'_>,
-            _: &[CertificateDer<'_>],
-            _: &ServerName<'_>,
-            _: &[u8],
-            _: UnixTime,
-        ) -> Result<ServerCertVerified, Error> {
-            Ok(ServerCertVerified::assertion())
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.0.signature_verification_algorithms.supported_schemes()
-        }
-    }
-
-    /// The other verifier in all but its judgement of certificates.
-    #[derive(Debug)]
-    pub(super) struct AnyClient(pub(super) Arc<dyn ClientCertVerifier>);
-
-    impl ClientCertVerifier for AnyClient {
-        fn client_auth_mandatory(&self) -> bool {
-            false
-        }
-
-        fn root_hint_subjects(&self) -> &[DistinguishedName] {
-            self.0.root_hint_subjects()
-        }
-
-        fn verify_client_cert(
-            &self,
-            _: &CertificateDer<'_>,
-            _: &[CertificateDer<'_>],
-            _: UnixTime,
-        ) -> Result<ClientCertVerified, Error> {
-            Ok(ClientCertVerified::assertion())
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.0
-                .verify_tls12_signature(message, certificate, signature)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.0
-                .verify_tls13_signature(message, certificate, signature)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.0.supported_verify_schemes()
-        }
-    }
+    SkipVerify::certificate_and_signature().client_config()
 }

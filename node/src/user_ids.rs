@@ -1,5 +1,7 @@
 //! User and group ids of the node for pods that do not share its own (`hostUsers: false`): a range for each, no two the same at a time,
 //! kept beside the pod's volumes over a restart of the agent, as the kubelet keeps them.
+//!
+//! Upstream: `pkg/kubelet/userns`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

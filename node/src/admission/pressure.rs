@@ -1,9 +1,11 @@
-//! A node that runs short of something takes no more pods, but those that it needs itself. Pure.
+//! A node under pressure admits only critical pods. Pure.
+//!
+//! Upstream: `pkg/kubelet/eviction/eviction_manager.go`.
 
 use corev1_helpers::pod_tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint};
 
-use super::{Refusal, Situation};
+use super::{AdmitAttributes, Rejection};
 use crate::pod::spec;
 use crate::resources::{QosClass, qos_class};
 
@@ -11,8 +13,8 @@ pub(super) const REASON: &str = "Evicted";
 const MEMORY: &str = "MemoryPressure";
 const CONDITIONS: [&str; 3] = [MEMORY, "DiskPressure", "PIDPressure"];
 
-pub(super) fn check(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal> {
-    let status = situation.node.status.iter();
+pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
+    let status = attributes.node.status.iter();
     let conditions = status.flat_map(|s| s.conditions.iter().flatten());
     let under: Vec<&str> = conditions
         .filter(|c| c.status == "True" && CONDITIONS.contains(&c.type_.as_str()))
@@ -28,5 +30,5 @@ pub(super) fn check(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal>
         return Ok(());
     }
     let message = format!("The node had condition: [{}]. ", under.join(" "));
-    Err(Refusal::new(REASON, message))
+    Err(Rejection::new(REASON, message))
 }

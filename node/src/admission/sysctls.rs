@@ -1,16 +1,19 @@
-//! Kernel settings that pods may ask for: those that concern no other pod, and what `--allowed-unsafe-sysctls` adds. Pure.
+//! The sysctls that pods may set: those that concern no other pod, and what `--allowed-unsafe-sysctls` adds. Pure.
+//!
+//! Upstream: `pkg/kubelet/sysctl`.
 
 use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Refusal, Situation};
+use super::{AdmitAttributes, Rejection};
 use crate::pod::spec;
 
 /// The longest name of a setting, in bytes.
-const LONGEST: usize = 253;
-const FORM: &str = r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
+const MAX_NAME_LENGTH: usize = 253;
+const PATTERN_REGEX: &str =
+    r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
 
 /// Settings that concern their pod alone, each with the kernel from which on that is so.
 const SAFE: [(&str, (u32, u32)); 12] = [
@@ -98,7 +101,9 @@ impl Pattern {
 /// An invalid entry of `--allowed-unsafe-sysctls`, in the kubelet's words.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SysctlPatternError {
-    #[error("sysctl \"{0}\" must have at most {LONGEST} characters and match regex {FORM}")]
+    #[error(
+        "sysctl \"{0}\" must have at most {MAX_NAME_LENGTH} characters and match regex {PATTERN_REGEX}"
+    )]
     Malformed(String),
     #[error("the sysctls \"{0}\" are not known to be namespaced")]
     NotNamespaced(String),
@@ -116,11 +121,11 @@ enum ForbiddenSysctl {
 impl FromStr for Pattern {
     type Err = SysctlPatternError;
 
-    fn from_str(given: &str) -> Result<Pattern, SysctlPatternError> {
-        if given.len() > LONGEST || !is_well_formed(given) {
-            return Err(SysctlPatternError::Malformed(given.into()));
+    fn from_str(input: &str) -> Result<Pattern, SysctlPatternError> {
+        if input.len() > MAX_NAME_LENGTH || !is_well_formed(input) {
+            return Err(SysctlPatternError::Malformed(input.into()));
         }
-        let name = normal_name(given);
+        let name = normal_name(input);
         let (text, is_prefix) = match name.split_once('*') {
             Some((before, _)) => (before.to_string(), true),
             None => (name, false),
@@ -208,15 +213,15 @@ impl Allowlist {
     }
 }
 
-pub(super) fn check(pod: &Pod, situation: &Situation<'_>) -> Result<(), Refusal> {
+pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
     let host_ipc = pod.spec.as_ref().and_then(|s| s.host_ipc) == Some(true);
-    let wanted = spec::security_context(pod).and_then(|c| c.sysctls.as_deref());
-    for sysctl in wanted.unwrap_or_default() {
-        let allowed = situation
+    let requested = spec::security_context(pod).and_then(|c| c.sysctls.as_deref());
+    for sysctl in requested.unwrap_or_default() {
+        let allowed = attributes
             .sysctls
             .check(&sysctl.name, spec::host_network(pod), host_ipc);
         allowed
-            .map_err(|why| Refusal::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
+            .map_err(|why| Rejection::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Tables over what the node refuses: a pod and what is known of the node; the reason and the message out.
+//! Table tests of admission: a pod and what is known of the node; the reason and the message out.
 
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ fn pod(spec: Value) -> Pod {
 
 /// A node with two processors and 1000 bytes that has one pod.
 #[track_caller]
-fn check_on(node: Value, pod: &Pod, able: bool, expect: &str) {
+fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
     let mut all = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}});
     all.as_object_mut()
         .expect("an object")
@@ -27,25 +27,25 @@ fn check_on(node: Value, pod: &Pod, able: bool, expect: &str) {
         ("ephemeral-storage", 10),
         ("pods", 2),
     ];
-    let situation = Situation {
+    let attributes = AdmitAttributes {
         node: &serde_json::from_value(all).expect("a node"),
         allocatable: &amounts
             .map(|(name, amount)| (name.to_string(), amount))
             .into(),
         others: &[Arc::new(self::pod(json!({ "containers": other })))],
-        abilities: &Abilities {
-            supplemental_groups_policy: able.then_some(true),
+        runtime_features: &RuntimeFeatures {
+            supplemental_groups_policy: features.then_some(true),
             ..Default::default()
         },
-        app_armor: able,
+        app_armor: features,
         sysctls: &Allowlist::new(
             "6.1.0-18",
             &"net.core.*,kernel.msgmax".parse().expect("names"),
         ),
     };
-    let found = match admit(pod, &situation) {
+    let found = match admit(pod, &attributes) {
         Ok(()) => "taken".to_string(),
-        Err(refusal) => format!("{}: {}", refusal.reason, refusal.message),
+        Err(rejection) => format!("{}: {}", rejection.reason, rejection.message),
     };
     assert_eq!(found, expect, "{:?}", pod.spec);
 }
@@ -91,7 +91,7 @@ fn resources() {
 }
 
 #[test]
-fn place() {
+fn node_affinity_ports_and_taints() {
     let affinity = "NodeAffinity: Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
     let required = |terms: Value| json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}});
     check(json!({"nodeSelector": {"disk": "ssd"}}), "taken");

@@ -1,4 +1,4 @@
-//! Opens a TLS connection to whichever API server answers. Never through a proxy: masters are part of the cluster's own network.
+//! Opens a TLS connection to whichever API server responds. Never through a proxy: masters are part of the cluster's own network.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::tls;
 
 /// How long one server may take to accept a connection, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this time the next server is tried beside those that have not answered yet.
+/// After this time the next server is tried beside those that have not responded yet.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -42,14 +42,14 @@ impl Connector {
     async fn connect(self) -> io::Result<ApiStream> {
         let tls = &self.tls().map_err(io::Error::other)?;
         let (index, stream) =
-            first_answer(self.servers.in_turn(), |server| open(tls, server)).await?;
+            first_to_connect(self.servers.in_failover_order(), |server| open(tls, server)).await?;
         self.servers.connected(index, &stream.1);
         Ok(stream)
     }
 }
 
 /// The error names every server with its own cause.
-async fn first_answer<T, F: Future<Output = io::Result<T>>>(
+async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
     servers: Vec<(usize, Server)>,
     open: impl Fn(Server) -> F,
 ) -> io::Result<(usize, T)> {
@@ -95,7 +95,7 @@ impl tower::Service<http::Uri> for Connector {
     }
 }
 
-/// A TLS stream that tells hyper whether HTTP/2 was agreed, and a second handle of its socket by which others can close it.
+/// A TLS stream that reports to hyper whether HTTP/2 was agreed, and a second handle of its socket by which others can close it.
 pub(super) struct ApiStream(TokioIo<TlsStream<TcpStream>>, Arc<std::net::TcpStream>);
 
 impl Connection for ApiStream {
@@ -150,7 +150,8 @@ mod tests {
             }
         };
         let started = tokio::time::Instant::now();
-        let outcome = first_answer(Servers::parse(&urls).unwrap().in_turn(), open).await;
+        let outcome =
+            first_to_connect(Servers::parse(&urls).unwrap().in_failover_order(), open).await;
         (
             outcome.map(|(index, ())| index),
             started.elapsed().as_secs(),

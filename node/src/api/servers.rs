@@ -1,4 +1,4 @@
-//! The API servers that are known, which of them is in use, and the way to leave it.
+//! The API servers that are known, which of them is in use, and failover to another.
 
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -87,7 +87,7 @@ impl Servers {
         }
         let current = list[self.current.load(Ordering::Relaxed) % list.len()].clone();
         let index = next.iter().position(|s| *s == current).unwrap_or(0);
-        tracing::debug!(servers = ?next, "the cluster's API servers");
+        tracing::debug!(servers = ?next, "the list of API servers changed");
         *list = next;
         self.current.store(index, Ordering::Relaxed);
         drop(list);
@@ -95,7 +95,7 @@ impl Servers {
         true
     }
 
-    /// Tells whenever they are others.
+    /// Notifies when the list changes.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -140,8 +140,8 @@ impl Servers {
         }
     }
 
-    /// The servers, the one that answered last first.
-    pub(super) fn in_turn(&self) -> Vec<(usize, Server)> {
+    /// The servers, the one that responded last first.
+    pub(super) fn in_failover_order(&self) -> Vec<(usize, Server)> {
         let list = self.list.read();
         let start = self.current.load(Ordering::Relaxed) % list.len();
         (0..list.len())
@@ -176,7 +176,11 @@ mod tests {
     fn the_server_that_answered_last_is_first() {
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
         servers.current.store(1, Ordering::Relaxed);
-        let hosts: Vec<String> = servers.in_turn().into_iter().map(|(_, s)| s.host).collect();
+        let hosts: Vec<String> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.host)
+            .collect();
         assert_eq!(hosts, ["b", "a"]);
     }
 
@@ -187,10 +191,18 @@ mod tests {
             ([10, 0, 0, 1].into(), 6443),
             ([10, 0, 0, 2].into(), 6443),
         ]);
-        let hosts: Vec<String> = servers.in_turn().into_iter().map(|(_, s)| s.host).collect();
+        let hosts: Vec<String> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.host)
+            .collect();
         assert_eq!(hosts, ["10.0.0.2", "10.0.0.1"]);
         servers.learn(vec![([10, 0, 0, 3].into(), 6443)]);
-        let hosts: Vec<String> = servers.in_turn().into_iter().map(|(_, s)| s.host).collect();
+        let hosts: Vec<String> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.host)
+            .collect();
         assert_eq!(hosts, ["10.0.0.2", "10.0.0.3"]);
     }
 
@@ -201,7 +213,7 @@ mod tests {
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
         servers.connected(0, &socket);
         servers.fail_over(&kube::Error::Service("no response".into()));
-        assert_eq!(servers.in_turn()[0].1.host, "b");
+        assert_eq!(servers.in_failover_order()[0].1.host, "b");
         assert!(std::io::Write::write(&mut &*socket, b"x").is_err());
     }
 
@@ -210,7 +222,11 @@ mod tests {
         let servers = Servers::parse(&["https://10.0.0.1:6444".into()]).expect("valid");
         let ip = std::net::IpAddr::from([10, 0, 0, 1]);
         servers.learn(vec![(ip, 6443), (ip, 6444), (ip, 6445)]);
-        let ports: Vec<u16> = servers.in_turn().into_iter().map(|(_, s)| s.port).collect();
+        let ports: Vec<u16> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.port)
+            .collect();
         assert_eq!(ports, [6444, 6445, 6443]);
     }
 }

@@ -16,7 +16,7 @@ const CRI_PLUGIN: &str = "io.containerd.grpc.v1.cri";
 const SOCKET_PATH_LIMIT: usize = 107;
 /// CAP_SYS_RESOURCE as a bit number (`capabilities(7)`): needed to lower an `oom_score_adj`.
 const CAP_SYS_RESOURCE: u32 = 24;
-/// Where the reference CNI plugins are looked for: Debian's place first, then upstream's.
+/// Where the reference CNI plugins are looked for: Debian's path first, then upstream's.
 const CNI_BIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
 /// Plugins of containerd that a CRI node has no use for; each costs memory or start time.
 const DISABLED_PLUGINS: [&str; 7] = [
@@ -45,7 +45,7 @@ impl Paths {
     pub(super) fn new(agent_dir: &Path) -> Result<Paths, ContainerdError> {
         let agent = std::path::absolute(agent_dir);
         let agent = agent.map_err(ContainerdError::file("cannot resolve", agent_dir))?;
-        let (state, former_state) = state_dir::places(&agent);
+        let (state, former_state) = state_dir::state_paths(&agent);
         let base = agent.join("containerd");
         let paths = Paths {
             config: base.join("config.toml"),

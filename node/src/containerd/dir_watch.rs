@@ -10,7 +10,7 @@ use node_io::async_fd;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
-/// Room for several events; each needs at most 16 bytes and a file name.
+/// Space for several events; each needs at most 16 bytes and a file name.
 const BUFFER_BYTES: usize = 4096;
 
 /// What has changed since the last look.

@@ -27,7 +27,7 @@ pub(super) struct Fingerprint(pub(super) String);
 
 impl Fingerprint {
     /// Of a containerd that would be started now.
-    pub(super) fn wanted(config: &str, facts: &MachineFacts) -> Fingerprint {
+    pub(super) fn desired(config: &str, facts: &MachineFacts) -> Fingerprint {
         let environment = REGISTRY_VARIABLES.map(std::env::var_os);
         Fingerprint::of_parts([
             ("configuration", config.to_owned()),

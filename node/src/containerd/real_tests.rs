@@ -24,7 +24,7 @@ use crate::cri::Cri;
 use crate::images::PAUSE_IMAGE;
 
 const IMAGE: &str = "docker.io/library/xebec-example:1";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn script() -> PathBuf {
     let manifest = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
@@ -135,15 +135,15 @@ async fn run_pod(cri: &Cri, name: &str, logs: &Path) -> Pod {
 
 async fn exec(cri: &Cri, pod: &Pod, command: &str) -> String {
     let words = ["sh", "-c", command].map(str::to_owned).to_vec();
-    let answer = cri
-        .exec_sync(&pod.container, words, PATIENCE)
+    let response = cri
+        .exec_sync(&pod.container, words, WAIT_TIMEOUT)
         .await
         .expect("exec");
     let (out, errors) = (
-        String::from_utf8_lossy(&answer.stdout),
-        String::from_utf8_lossy(&answer.stderr),
+        String::from_utf8_lossy(&response.stdout),
+        String::from_utf8_lossy(&response.stderr),
     );
-    assert_eq!(answer.exit_code, 0, "{command}: {out}{errors}");
+    assert_eq!(response.exit_code, 0, "{command}: {out}{errors}");
     out.into_owned()
 }
 
@@ -218,7 +218,7 @@ impl Agent {
         let (health, tasks, stop) = Default::default();
         let runtime = Runtime::own(dir, &health).expect("a short path");
         runtime.spawn_tasks(&tasks, &stop);
-        let ready = tokio::time::timeout(PATIENCE, runtime.ready()).await;
+        let ready = tokio::time::timeout(WAIT_TIMEOUT, runtime.ready()).await;
         assert!(ready.is_ok(), "{:?}", health.problems());
         Agent {
             dir: dir.to_owned(),
@@ -266,7 +266,10 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "{what}");
+    assert!(
+        tokio::time::timeout(WAIT_TIMEOUT, wait).await.is_ok(),
+        "{what}"
+    );
 }
 
 /// An archive that comes by a hard link, which inotify does not report as written.
@@ -292,7 +295,7 @@ async fn remove(cri: &Cri, pods: &[Pod]) {
     }
 }
 
-/// Kills and stops containerd, and starts the supervision anew: the same containers run on.
+/// Kills and stops containerd, and restarts the supervisor: the same containers run on.
 async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
     let cri = agent.cri.clone();
     let state = async || {
@@ -312,9 +315,9 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
     ] {
         let process = agent.containerd().await;
         process.signal(signal);
-        let causes = tokio::time::timeout(PATIENCE, causes()).await;
+        let causes = tokio::time::timeout(WAIT_TIMEOUT, causes()).await;
         assert!(causes.expect("a check fails").contains(cause));
-        let ended = tokio::time::timeout(PATIENCE, process.ended()).await;
+        let ended = tokio::time::timeout(WAIT_TIMEOUT, process.ended()).await;
         ended.expect("it is killed");
         agent.until_healthy().await;
     }
@@ -342,7 +345,7 @@ async fn lose_containers(agent_dir: PathBuf) {
     let containers = agent_dir.join("containerd/root/io.containerd.grpc.v1.cri/containers");
     let make_unwritable = |id: &str| {
         std::fs::remove_dir_all(containers.join(id)).expect("removed");
-        std::fs::write(containers.join(id), "").expect("a file in the directory's place");
+        std::fs::write(containers.join(id), "").expect("a file instead of the directory");
     };
     let process = agent.containerd().await;
     agent.stop().await;
@@ -405,8 +408,8 @@ async fn road(agent_dir: PathBuf) {
     let dns = testbed::serve_dns(network.cluster_dns, cache.clone(), stop.clone());
     let dns = tokio::spawn(dns);
     let proxy = tokio::spawn(testbed::run_proxy(network, cache));
-    // The proxy's first transaction is awaited by asking until somebody answers.
-    let answers = exec(
+    // The proxy's first transaction is awaited by polling until a pod responds.
+    let responses = exec(
         &cri,
         &pods[0],
         "until timeout 2 wget -q -O /dev/null http://web/; do :; done
@@ -416,10 +419,10 @@ async fn road(agent_dir: PathBuf) {
     )
     .await;
     assert!(
-        answers.contains("pod one") && answers.contains("pod two"),
-        "spread over both: {answers}"
+        responses.contains("pod one") && responses.contains("pod two"),
+        "spread over both: {responses}"
     );
-    assert!(answers.contains("version 1"), "{answers}");
+    assert!(responses.contains("version 1"), "{responses}");
     let found = exec(&cri, &pods[1], "nslookup pods.ns.svc.cluster.local").await;
     assert!(pods.iter().all(|pod| found.contains(&pod.ip)), "{found}");
     change(&cri, &pods[0], &agent_dir).await;

@@ -67,7 +67,7 @@ pub(crate) fn has_leaked_task(removal: &Status) -> bool {
 /// Kills and deletes a container's task, if it has one. If the task stays, the container's removal says so.
 pub(crate) async fn delete_task(socket: &Path, id: &str) {
     if let Err(error) = ctr(socket, &["tasks", "delete", "--force", id], &[]).await {
-        tracing::debug!(id, %error, "cannot delete a container's task");
+        tracing::debug!(id, %error, "failed to delete a container's task");
     }
 }
 

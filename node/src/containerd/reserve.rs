@@ -7,25 +7,25 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use disk_space::DiskSpace;
+use rustix::fs::{FallocateFlags, fallocate};
 
 const FILES: u64 = 64;
 const FILE_BYTES: u64 = 64 << 10;
 /// Whatever fills the disk may take a piece before containerd does; then there is another.
-const FILES_IN_A_PIECE: usize = 4;
+const FILES_PER_PIECE: usize = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Reserve(pub(super) PathBuf);
 
 impl Reserve {
-    /// Whether the disk has room for the reserve so many times.
+    /// Whether the disk has space for the reserve so many times.
     fn fits(&self, times: u64) -> bool {
-        let Ok(disk) = statvfs(self.0.parent().unwrap_or(Path::new("/"))) else {
+        let Ok(disk) = DiskSpace::of(self.0.parent().unwrap_or(Path::new("/"))) else {
             return true;
         };
-        // Some filesystems count no inodes.
-        let has_inodes = disk.f_files == 0 || disk.f_favail >= times * FILES;
-        has_inodes && disk.f_bavail.saturating_mul(disk.f_frsize) >= times * FILES * FILE_BYTES
+        let has_inodes = disk.available_inodes() >= times * FILES;
+        has_inodes && disk.bytes.available >= times * FILES * FILE_BYTES
     }
 
     pub(super) fn disk_is_full(&self) -> bool {
@@ -53,8 +53,8 @@ impl Reserve {
     pub(super) fn release_piece(&self) {
         let files = (0..FILES).rev().map(|number| self.file(number));
         let removed = files.filter(|file| std::fs::remove_file(file).is_ok());
-        if removed.take(FILES_IN_A_PIECE).count() > 0 {
-            tracing::info!("the disk is full: released some of containerd's reserve");
+        if removed.take(FILES_PER_PIECE).count() > 0 {
+            tracing::info!("the disk is full: released some of the space reserved for containerd");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! containerd's `state` directory. It lies below `/run`, so that `exec` and deletion work on a full disk, a reboot empties it, and
+//! containerd's `state` directory. It is under `/run`, so that `exec` and deletion work on a full disk, a reboot empties it, and
 //! the users of a user namespace can reach their root filesystems.
 //!
 //! Up to 0.2.0 it was `containerd/state` in the agent's directory. Containers that were started there keep containerd there, and
@@ -20,19 +20,19 @@ use super::config::Paths;
 use crate::volumes;
 
 const PARENT: &str = "/run/xebec";
-const FORMER: &str = "containerd/state";
+const LEGACY_DIR: &str = "containerd/state";
 /// One directory for each container with a process.
 const BUNDLES: &str = "io.containerd.runtime.v2.task/k8s.io";
 /// runc has its own state under each container's id.
 const RUNC_STATE: &str = "/run/containerd/runc/k8s.io";
 
-/// The place below `/run` and the former one. Each agent's directory has its own, however its path is spelled.
-pub(super) fn places(agent_dir: &Path) -> (PathBuf, PathBuf) {
+/// The path under `/run` and the legacy one. Each agent's directory has its own, however its path is spelled.
+pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {
     let real = agent_dir.canonicalize();
     let real = real.as_deref().unwrap_or(agent_dir);
     let hash = hex::encode(&Sha256::digest(real.as_os_str().as_bytes())[..8]);
     let state = Path::new(PARENT).join(format!("containerd-{hash}"));
-    (state, agent_dir.join(FORMER))
+    (state, agent_dir.join(LEGACY_DIR))
 }
 
 /// Makes the directory ready for a containerd that is about to start, and says which it is.
@@ -50,13 +50,13 @@ pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
             .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o711)))
             .map_err(ContainerdError::file("cannot create", dir))?;
     }
-    if let Err(error) = show_at_former_place(state, former) {
+    if let Err(error) = expose_at_legacy_path(state, former) {
         tracing::warn!(%error, "a rollback to 0.2.0 would not find the running containers");
     }
     Ok(state)
 }
 
-fn show_at_former_place(state: &Path, former: &Path) -> io::Result<()> {
+fn expose_at_legacy_path(state: &Path, former: &Path) -> io::Result<()> {
     if std::fs::read_dir(former).is_ok_and(|mut entries| entries.next().is_some()) {
         clear(former)?;
     }
@@ -103,12 +103,12 @@ fn shim_socket(bundle: &Path) -> Option<PathBuf> {
 
 /// Removes the state below `/run`, as a reboot does. containerd and its shims must have ended.
 pub(crate) fn remove_state(agent_dir: &Path) -> io::Result<()> {
-    let (state, former) = places(agent_dir);
+    let (state, former) = state_paths(agent_dir);
     if same_file(&state, &former) {
         // 0.2.0 may have mounted root filesystems by this path.
         let former = former.canonicalize()?;
         volumes::release(&former).map_err(io::Error::other)?;
-        volumes::take_back(&former).map_err(io::Error::other)?;
+        volumes::cleanup_mount_point(&former).map_err(io::Error::other)?;
     }
     clear(&state)?;
     // Other agents may still use it.

@@ -39,7 +39,7 @@ enum Restart {
 }
 
 /// For how long containerd may fail its probes before it is killed. A start may be slow: it loads every container.
-fn patience(has_responded: bool, is_stopped: bool) -> Duration {
+fn hang_timeout(has_responded: bool, is_stopped: bool) -> Duration {
     Duration::from_secs(match (is_stopped, has_responded) {
         (true, _) => 15,
         (false, true) => 30,
@@ -63,7 +63,7 @@ impl Containerd {
                 if recovery::is_name_conflict(&error.to_string())
                     && let Err(error) = self.remove_duplicates().await
                 {
-                    tracing::warn!(%error, "cannot remove duplicate containers");
+                    tracing::warn!(%error, "failed to remove duplicate containers");
                 }
             }
             sleep(delay).await;
@@ -87,7 +87,7 @@ impl Containerd {
             changes = self.until_outdated(&running) => Ok(Restart::Outdated(changes)),
             () = self.until_hung(&process) => Ok(Restart::Hung),
             () = self.until_reload(is_reload) => Ok(Restart::Reload),
-            never = self.tend_disk() => match never {},
+            never = self.maintain_disk() => match never {},
         };
         self.cri.gate().hold(Hold::Containers);
         let (restart, pid) = (restart?, process.pid());
@@ -111,16 +111,19 @@ impl Containerd {
         }
         // One that does not listen still locks the database, and the next would wait for it for ever.
         for process in process::started_with(&self.paths.config) {
-            tracing::warn!(pid = process.pid(), "ending a containerd without a socket");
+            tracing::warn!(
+                pid = process.pid(),
+                "stopping a containerd that has no socket"
+            );
             process.terminate().await;
         }
         None
     }
 
-    fn wanted(&self, facts: &MachineFacts) -> Fingerprint {
-        // Where the state lies now is no reason for a restart.
+    fn desired(&self, facts: &MachineFacts) -> Fingerprint {
+        // The location of the state is no reason for a restart.
         let text = render(&self.paths, &self.paths.state, facts, Plugins::WithCri);
-        Fingerprint::wanted(&text, facts)
+        Fingerprint::desired(&text, facts)
     }
 
     pub(super) fn spawn(
@@ -141,12 +144,12 @@ impl Containerd {
             false => atomic_file::write(&paths.config, text, 0o644),
         };
         let fingerprint = match written {
-            Ok(()) if plugins == Plugins::WithCri => self.wanted(&facts),
+            Ok(()) if plugins == Plugins::WithCri => self.desired(&facts),
             Err(error) if old.is_empty() => {
                 let path = &paths.config;
                 return Err(ContainerdError::file("cannot write", path)(error.source));
             }
-            // On a full disk the former configuration does, until there is room.
+            // On a full disk the former configuration does, until there is space.
             _ => Fingerprint::default(),
         };
         let process = process::spawn(paths, &facts, &fingerprint)?;
@@ -177,14 +180,14 @@ impl Containerd {
                 let fix = format!("wait: the agent restarts one that hangs; its log is {log}");
                 self.check.fail_with_fix(cause, fix);
             }
-            if silent >= patience(has_responded, process.is_stopped()) {
+            if silent >= hang_timeout(has_responded, process.is_stopped()) {
                 return;
             }
             sleep(STARTING_PERIOD).await;
         }
     }
 
-    /// Returns what has changed, once another containerd should and can take the place of the running one.
+    /// Returns what has changed, once another containerd should and can replace the running one.
     async fn until_outdated(&self, running: &Fingerprint) -> String {
         // While a package is being installed its files change one after the other: they must stay the same for one period.
         let mut last = None;
@@ -206,9 +209,9 @@ impl Containerd {
         last: &mut Option<Fingerprint>,
     ) -> Result<Option<String>, ContainerdError> {
         let facts = machine_facts()?;
-        let wanted = self.wanted(&facts);
-        let is_settled = last.replace(wanted.clone()).is_none_or(|l| l == wanted);
-        let changes = wanted.changes_since(running).join(", ");
+        let desired = self.desired(&facts);
+        let is_settled = last.replace(desired.clone()).is_none_or(|l| l == desired);
+        let changes = desired.changes_since(running).join(", ");
         if changes.is_empty() || !is_settled {
             return Ok(None);
         }
@@ -239,7 +242,7 @@ impl Containerd {
                     return;
                 } else {
                     if let Err(error) = recovery::remove(&self.paths.socket, &unlisted).await {
-                        tracing::warn!(%error, "cannot remove a container");
+                        tracing::warn!(%error, "failed to remove a container");
                     }
                     break;
                 }
@@ -252,13 +255,13 @@ impl Containerd {
     }
 
     /// Bounds the log, and keeps or releases the reserve.
-    async fn tend_disk(&self) -> Infallible {
+    async fn maintain_disk(&self) -> Infallible {
         loop {
             if !self.reserve.disk_is_full() {
                 let (reserve, log) = (self.reserve.clone(), self.paths.log.clone());
                 let tend = move || log_file::rotate(&log).and(reserve.fill());
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(tend).await {
-                    tracing::debug!(%error, "cannot rotate containerd's log or fill its reserve");
+                    tracing::debug!(%error, "failed to rotate containerd's log or fill its reserve");
                 }
             } else if let Ok(true) = recovery::has_unreported_exit(&self.cri).await {
                 self.reserve.release_piece();

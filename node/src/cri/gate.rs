@@ -9,7 +9,7 @@ use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tonic::Status;
 
 /// How long a creation waits before it fails with the reason.
-const WAIT_LIMIT: Duration = Duration::from_secs(30);
+const CREATE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why nothing may be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ impl Gate {
     pub(super) async fn pass(&self) -> Result<(), Status> {
         let mut holds = self.holds.subscribe();
         let open = async { holds.wait_for(BTreeSet::is_empty).await.map(drop) };
-        let _ = tokio::time::timeout(WAIT_LIMIT, open).await;
+        let _ = tokio::time::timeout(CREATE_WAIT_TIMEOUT, open).await;
         let reason = match self.holds.borrow().first() {
             None => return Ok(()),
             Some(Hold::Containers) => "containerd has not loaded its containers yet",

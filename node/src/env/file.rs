@@ -1,6 +1,8 @@
 //! Variables from a file in one of the pod's volumes (`fileKeyRef`, KEP-3721): lines of `NAME='value'`, as a shell reads them.
 //!
 //! The pod writes that file, so it may be a link, a pipe or endless; and no error shows what it holds.
+//!
+//! Upstream: `pkg/kubelet/util/env`.
 
 use std::collections::BTreeMap;
 use std::fs::File;

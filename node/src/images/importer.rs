@@ -14,14 +14,14 @@ use super::{ImageError, ImagesConfig, PAUSE_IMAGE, archive, pause};
 use crate::containerd::{Api, ContainerdError, ctr, snapshotter};
 
 /// File name endings of archives that are imported.
-const ENDINGS: [&str; 3] = [".tar", ".tar.gz", ".tgz"];
+const EXTENSIONS: [&str; 3] = [".tar", ".tar.gz", ".tgz"];
 /// An archive that changed within this time may still be being written.
-const SETTLED_AFTER: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 const FIRST_RETRY: Duration = Duration::from_secs(4);
 /// The longest wait after a failure of the node, such as a full disk.
-const LAST_RETRY: Duration = Duration::from_secs(16);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
 /// The longest wait after any other failure: a damaged archive may be large.
-const LAST_RETRY_OF_DAMAGED: Duration = Duration::from_secs(600);
+const MAX_DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// What containerd calls the blobs of an import while they are written.
 const IMPORT_INGESTS: &str = "tar-";
 
@@ -41,7 +41,7 @@ pub(super) struct Importer {
 }
 
 pub(super) fn is_archive(name: &str) -> bool {
-    !name.starts_with('.') && ENDINGS.iter().any(|ending| name.ends_with(ending))
+    !name.starts_with('.') && EXTENSIONS.iter().any(|ending| name.ends_with(ending))
 }
 
 impl Importer {
@@ -90,7 +90,7 @@ impl Importer {
             let failure = self.failures.get(&name).filter(|f| f.stamp == stamp);
             if self.record.holds(&name, stamp, present)
                 || failure.is_some_and(|f| f.retry_at > Instant::now())
-                || (stamp.is_younger_than(SETTLED_AFTER) && !is_complete(&name))
+                || (stamp.is_younger_than(SETTLE_TIME) && !is_complete(&name))
             {
                 continue;
             }
@@ -107,7 +107,7 @@ impl Importer {
                 }
                 Err(error) => {
                     let delay = retry_delay(last_delay, &error.to_string());
-                    tracing::warn!(archive = %path.display(), %error, retry_in = ?delay, "not imported");
+                    tracing::warn!(archive = %path.display(), %error, retry_in = ?delay, "failed to import an image archive");
                     let retry_at = Instant::now() + delay;
                     let failure = Failure {
                         stamp,
@@ -154,8 +154,8 @@ fn retry_delay(last: Option<Duration>, error: &str) -> Duration {
     let error = error.to_lowercase();
     let of_the_node = ["no space left", "unavailable", "dial", "cannot run"];
     let longest = match of_the_node.iter().any(|cause| error.contains(cause)) {
-        true => LAST_RETRY,
-        false => LAST_RETRY_OF_DAMAGED,
+        true => MAX_RETRY_DELAY,
+        false => MAX_DAMAGED_RETRY_DELAY,
     };
     last.map_or(FIRST_RETRY, |last| (last * 2).min(longest))
 }

@@ -41,7 +41,7 @@ impl Layers {
         // A container that still runs shows that the power did not fail.
         if self.api.live_tasks().await?.is_empty() {
             if let Err(error) = self.api.abort_ingests("").await {
-                tracing::warn!(%error, "cannot drop incomplete downloads");
+                tracing::warn!(%error, "failed to remove incomplete image downloads");
             }
             self.unpack_again().await?;
         }
@@ -75,7 +75,7 @@ impl Layers {
             ];
             // If this fails, containerd unpacks the image when a container needs it.
             if let Err(error) = ctr(&self.config.containerd, &arguments, &[]).await {
-                tracing::warn!(%error, digest, "cannot unpack an image");
+                tracing::warn!(%error, digest, "failed to unpack an image");
             }
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Layers {
         let saving = tokio::task::spawn_blocking(move || save(&path, &layers).map(|()| layers));
         match saving.await.unwrap_or_else(|e| Err(io::Error::other(e))) {
             Ok(layers) => self.synced = Some(layers),
-            Err(error) => tracing::debug!(%error, "cannot record the synced layers"),
+            Err(error) => tracing::debug!(%error, "failed to record the synced layers"),
         }
     }
 }

@@ -22,7 +22,7 @@ const AARCH64: &str = "\
     882080d2 00008092 010080d2 220080d2 030080d2 010000d4 1f000071 2cffff54 e9ffff17 \
     0240010000000000";
 
-/// One processor's program.
+/// The program for one architecture.
 #[derive(Debug)]
 pub(super) struct Program {
     /// The processor's name in image configurations.
@@ -102,7 +102,7 @@ mod tests {
             assert_eq!(&elf[..4], b"\x7fELF", "{arch}");
             assert!(
                 elf.ends_with(&0x14002u64.to_le_bytes()),
-                "{arch}: the signal set lies at the end"
+                "{arch}: the signal set is at the end"
             );
             assert_eq!(elf.len() % 2, 0, "{arch}");
         }

@@ -47,7 +47,7 @@ struct Entry {
     images: Vec<String>,
 }
 
-/// The record as it lies on disk: archive name to what came out of it.
+/// The record as stored on disk: archive name to what came out of it.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     archives: BTreeMap<String, Entry>,

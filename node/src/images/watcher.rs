@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// How often a containerd that does not respond is asked.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
 /// How long new pods wait for the archives that are there at the start, rather than fail to pull their images.
-const FIRST_IMPORTS_LIMIT: Duration = Duration::from_secs(10);
+const INITIAL_IMPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Never returns. Releases [`Hold::Images`] when pods can start; `check` fails while they cannot for want of images.
 pub(crate) async fn watch(config: ImagesConfig, cri: Cri, check: Check) {
@@ -65,7 +65,7 @@ impl Images {
             let layers = &mut self.layers;
             let imports = self.importer.import_archives(&present, is_complete, layers);
             let mut imports = std::pin::pin!(imports);
-            let in_time = timeout(FIRST_IMPORTS_LIMIT, &mut imports).await;
+            let in_time = timeout(INITIAL_IMPORT_TIMEOUT, &mut imports).await;
             self.cri.gate().release(Hold::Images);
             if in_time.is_err() {
                 imports.await;

@@ -1,4 +1,4 @@
-//! A client that notes how long each of its calls took, and how it ended.
+//! A client that records how long each of its calls took, and how it ended.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -7,14 +7,14 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use tower::Service;
 
-/// What is told of a call: what was asked, and the head of the answer, if there was one.
-type Tell = fn(&Method, &Uri, Option<(StatusCode, &HeaderMap)>, Duration);
+/// Called after each call with the request, and the head of the response, if there was one.
+type OnResponse = fn(&Method, &Uri, Option<(StatusCode, &HeaderMap)>, Duration);
 
 /// Wraps a client.
 #[derive(Debug, Clone)]
 pub(crate) struct Timed<S> {
     client: S,
-    tell: Tell,
+    on_response: OnResponse,
 }
 
 impl<S> Timed<S> {
@@ -22,13 +22,16 @@ impl<S> Timed<S> {
     pub(crate) fn runtime(client: S) -> Timed<S> {
         Timed {
             client,
-            tell: runtime,
+            on_response: runtime,
         }
     }
 
     /// A client of the API server.
     pub(crate) fn api(client: S) -> Timed<S> {
-        Timed { client, tell: api }
+        Timed {
+            client,
+            on_response: api,
+        }
     }
 }
 
@@ -42,7 +45,7 @@ fn runtime(_: &Method, uri: &Uri, head: Option<(StatusCode, &HeaderMap)>, took: 
     let Some((_, operation)) = OPERATIONS.iter().find(|(name, _)| *name == call) else {
         return;
     };
-    // gRPC says at the head how a call ended that has no answer.
+    // gRPC puts the status in the headers when a call has no response body.
     let failed = match head {
         Some((_, headers)) => headers.get("grpc-status").is_some_and(|code| code != "0"),
         None => true,
@@ -94,13 +97,13 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let (method, uri) = (request.method().clone(), request.uri().clone());
-        let (begun, tell) = (Instant::now(), self.tell);
-        let answer = self.client.call(request);
+        let (begun, on_response) = (Instant::now(), self.on_response);
+        let response = self.client.call(request);
         Box::pin(async move {
-            let answer = answer.await;
-            let head = answer.as_ref().ok().map(|a| (a.status(), a.headers()));
-            tell(&method, &uri, head, begun.elapsed());
-            answer
+            let response = response.await;
+            let head = response.as_ref().ok().map(|a| (a.status(), a.headers()));
+            on_response(&method, &uri, head, begun.elapsed());
+            response
         })
     }
 }

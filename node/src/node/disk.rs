@@ -8,17 +8,17 @@ use super::machine::Free;
 use crate::config::AgentConfig;
 
 const PERIOD: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_secs(5);
+const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// With less than this no pod starts, whatever `--eviction-hard` says.
-const LEAST_BYTES: u64 = 4 << 20;
-const LEAST_INODES: u64 = 64;
+const MIN_FREE_BYTES: u64 = 4 << 20;
+const MIN_FREE_INODES: u64 = 64;
 const FIX: &str = "delete pods, images or files on that filesystem, or enlarge it";
 
 /// What the disk is short of, if of anything. The text stays the same while the amounts change.
 pub(super) fn shortage(eviction: &EvictionHard, free: &Free) -> Option<String> {
     let bytes = eviction.least(Resource::Disk, free.disk.all);
     let inodes = eviction.least(Resource::Inodes, free.inodes.all);
-    let (bytes, inodes) = (bytes.max(LEAST_BYTES), inodes.max(LEAST_INODES));
+    let (bytes, inodes) = (bytes.max(MIN_FREE_BYTES), inodes.max(MIN_FREE_INODES));
     // Some filesystems count no inodes.
     if free.disk.all > 0 && free.disk.free < bytes {
         Some(format!("less than {} MiB are free", bytes >> 20))
@@ -43,7 +43,7 @@ pub(crate) async fn probe_disk(config: Arc<AgentConfig>) {
             }
         }
     };
-    check.probe(PERIOD, TIMEOUT, probe).await;
+    check.probe(PERIOD, STAT_TIMEOUT, probe).await;
 }
 
 #[cfg(test)]

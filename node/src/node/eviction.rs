@@ -1,7 +1,9 @@
-//! Below how much of what is free a node counts as under pressure: the kubelet's `--eviction-hard`. Pure.
+//! The thresholds below which a node is under pressure: the kubelet's `--eviction-hard`. Pure.
 //!
 //! Source: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>. The share of the disk is k3s's
-//! default and not the kubelet's (10 %, and 15 % for images): small disks have room for work below a tenth.
+//! default and not the kubelet's (10 %, and 15 % for images): small disks have space for work below a tenth.
+//!
+//! Upstream: `pkg/kubelet/eviction/helpers.go`.
 
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
@@ -23,7 +25,7 @@ struct Threshold {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resource {
     Memory,
-    /// Pods, logs and images lie on one filesystem.
+    /// Pods, logs and images share one filesystem.
     Disk,
     Inodes,
     Processes,
@@ -53,7 +55,7 @@ const SIGNALS: [(&str, Resource); 6] = [
 ];
 
 impl EvictionHard {
-    /// What applies unless told otherwise.
+    /// What applies by default.
     pub const DEFAULT: &'static str =
         "memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%,pid.available<10%";
 

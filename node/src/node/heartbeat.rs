@@ -1,4 +1,6 @@
 //! Keeps the Node's status true: written when it changes, and every five minutes.
+//!
+//! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,21 +18,21 @@ use super::machine::{Free, Machine};
 use super::readiness::{self, Grace};
 use super::registration::Registration;
 use super::status::{self, RuntimeView};
-use crate::abilities::{self, Abilities};
 use crate::api;
 use crate::config::AgentConfig;
 use crate::cri::Cri;
 use crate::events::Recorder;
 use crate::healthz::STARTUP;
+use crate::runtime_features::{self, RuntimeFeatures};
 
-/// How often the machine is looked at, as the kubelet's `nodeStatusUpdateFrequency`.
-pub(crate) const LOOK_PERIOD: Duration = Duration::from_secs(10);
+/// How often the node status is computed, as the kubelet's `nodeStatusUpdateFrequency`.
+pub(crate) const STATUS_UPDATE_PERIOD: Duration = Duration::from_secs(10);
 /// How often it is looked at while it is not ready, or its status cannot be written.
 const RETRY: Duration = Duration::from_secs(1);
-/// The least time between two looks, and their period while a new node becomes ready.
-const LEAST_PAUSE: Duration = Duration::from_millis(200);
+/// The least time between two updates, and their period while a new node becomes ready.
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long a node counts as new.
-const NEW_FOR: Duration = Duration::from_secs(20);
+const FAST_UPDATE_DURATION: Duration = Duration::from_secs(20);
 /// A status that does not change is still written this often, as the kubelet's `nodeStatusReportFrequency`.
 pub(crate) const REPORT_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 /// How long the watch may take to show a write. After that it is believed: a restore brings lower versions back.
@@ -46,7 +48,7 @@ pub(crate) struct Heartbeat {
     pub(crate) cri: Cri,
     pub(crate) recorder: Recorder,
     /// What the runtime can do: kept true here.
-    pub(crate) abilities: abilities::Current,
+    pub(crate) runtime_features: runtime_features::SharedFeatures,
     pub(crate) registration: watch::Receiver<Registration>,
 }
 
@@ -74,13 +76,15 @@ impl Heartbeat {
                 None => true,
             };
             let period = match settled {
-                true => LOOK_PERIOD,
-                false if started.elapsed() < NEW_FOR && !memory.write_fails => LEAST_PAUSE,
+                true => STATUS_UPDATE_PERIOD,
+                false if started.elapsed() < FAST_UPDATE_DURATION && !memory.write_fails => {
+                    MIN_UPDATE_INTERVAL
+                }
                 false => RETRY,
             };
-            sleep(LEAST_PAUSE).await;
+            sleep(MIN_UPDATE_INTERVAL).await;
             tokio::select! {
-                () = sleep(period - LEAST_PAUSE) => {}
+                () = sleep(period - MIN_UPDATE_INTERVAL) => {}
                 () = self.config.health.changed_from(&problems) => {}
                 Ok(()) = self.registration.changed() => {}
             }
@@ -99,7 +103,7 @@ impl Heartbeat {
         let stored = node.status.clone().unwrap_or_default();
         // A runtime that is known to hang would only delay the report of it.
         if !problems.iter().any(|problem| problem.check == "runtime") {
-            self.ask_runtime(&mut memory.runtime).await;
+            self.query_runtime(&mut memory.runtime).await;
         }
         let now = Timestamp::now();
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
@@ -116,7 +120,7 @@ impl Heartbeat {
         let is_written = memory.written.as_ref().is_some_and(|(written, at)| {
             at.elapsed() < REPORT_PERIOD.unsigned_abs() && status::same(&status, written)
         });
-        if is_written && status::is_shown(&status, &stored) {
+        if is_written && status::is_stored(&status, &stored) {
             return ready;
         }
         let outcome = self.write(&node, patch(&status, &stored)).await;
@@ -128,7 +132,7 @@ impl Heartbeat {
                     self.recorder
                         .node(name, false, "Starting", "Starting kubelet.");
                 }
-                self.tell(&stored, &status);
+                self.record_condition_events(&stored, &status);
                 memory.response = Some(Arc::new(response));
                 memory.written = Some((status, Instant::now()));
                 ready
@@ -143,13 +147,13 @@ impl Heartbeat {
     }
 
     /// What the runtime said last stays known while it is down.
-    async fn ask_runtime(&self, view: &mut RuntimeView) {
+    async fn query_runtime(&self, view: &mut RuntimeView) {
         let cri = &self.cri;
         let asked = async {
             view.version = cri.version().await?;
             let status = cri.status(false).await?;
-            view.abilities = Abilities::of(&status);
-            *self.abilities.write() = view.abilities.clone();
+            view.runtime_features = RuntimeFeatures::of(&status);
+            *self.runtime_features.write() = view.runtime_features.clone();
             view.conditions = status.status.unwrap_or_default().conditions;
             Ok::<_, tonic::Status>(())
         };
@@ -170,11 +174,12 @@ impl Heartbeat {
         // With the uid, so that the Node of another machine is never written.
         let body = json!({"metadata": {"uid": node.metadata.uid}, "status": status});
         let (params, patch) = (PatchParams::default(), Patch::Strategic(body));
-        api::briefly(nodes.patch_status(&self.config.node_name, &params, &patch)).await
+        api::with_heartbeat_timeout(nodes.patch_status(&self.config.node_name, &params, &patch))
+            .await
     }
 
     /// Events about conditions that changed, by the kubelet's names.
-    fn tell(&self, before: &NodeStatus, status: &NodeStatus) {
+    fn record_condition_events(&self, before: &NodeStatus, status: &NodeStatus) {
         for condition in status.conditions.iter().flatten() {
             let old = before
                 .conditions

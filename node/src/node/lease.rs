@@ -1,5 +1,7 @@
 //! The node's Lease, by which the cluster knows that the node lives, and the check `api-server`, by which the node knows that the
-//! cluster does. The Lease is renewed and read in turn, so that a refusal or a silence shows within 10 s.
+//! cluster does. The Lease is alternately renewed and read, so that a rejection or a timeout shows within 10 s.
+//!
+//! Upstream: `staging/src/k8s.io/component-helpers/apimachinery/lease`.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -25,7 +27,7 @@ pub(crate) const DURATION_SECONDS: i32 = 40;
 /// The time between two calls. Every second one is a renewal.
 const PERIOD: Duration = Duration::from_secs(4);
 /// A call that takes longer fails the check, but goes on.
-const SLOW: Duration = Duration::from_secs(4);
+const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(4);
 /// Wait after a call that failed.
 const RETRY: Duration = Duration::from_secs(1);
 /// A master that fails for this long is left for another: it may be cut off from the rest, or have a full disk.
@@ -37,7 +39,7 @@ pub(crate) struct LeaseHolder {
     pub(crate) servers: Servers,
     pub(crate) name: String,
     pub(crate) registration: watch::Receiver<Registration>,
-    /// Told of each success.
+    /// Notified of each success.
     pub(crate) contact: Option<Contact>,
     pub(crate) check: Check,
 }
@@ -78,7 +80,7 @@ impl LeaseHolder {
                         self.servers.fail_over(&error);
                         failing_since = None;
                     }
-                    self.put_off_fencing().await;
+                    self.postpone_fencing().await;
                     RETRY
                 }
             };
@@ -90,15 +92,16 @@ impl LeaseHolder {
     }
 
     async fn timed<T>(&self, call: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
-        let mut call = pin!(api::briefly(call));
-        if let Ok(outcome) = timeout(SLOW, &mut call).await {
+        let mut call = pin!(api::with_heartbeat_timeout(call));
+        if let Ok(outcome) = timeout(SLOW_CALL_THRESHOLD, &mut call).await {
             return outcome;
         }
         // A known cause says more than this one.
         if self.check.passes() {
             let server = self.servers.current_url();
-            self.check
-                .fail(format_args!("no response from {server} within {SLOW:?}"));
+            self.check.fail(format_args!(
+                "no response from {server} within {SLOW_CALL_THRESHOLD:?}"
+            ));
         }
         call.await
     }
@@ -129,10 +132,10 @@ impl LeaseHolder {
     }
 
     /// Masters that refuse the Lease because they cannot write cannot give the node's pods to others either.
-    async fn put_off_fencing(&self) {
+    async fn postpone_fencing(&self) {
         let Some(contact) = &self.contact else { return };
         let (nodes, asked) = (Api::<Node>::all(self.client.clone()), Instant::now());
-        if let Ok(Ok(node)) = timeout(SLOW, nodes.get(&self.name)).await {
+        if let Ok(Ok(node)) = timeout(SLOW_CALL_THRESHOLD, nodes.get(&self.name)).await {
             contact.read_node(&node, asked);
         }
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use disk_space::DiskSpace;
+
 use super::eviction::{EvictionHard, Resource, Supply};
 use crate::config::Reserve;
 
@@ -55,12 +57,12 @@ impl Machine {
         let uname = nix::sys::utsname::uname().ok();
         let release = read("/etc/os-release");
         let pretty = release.lines().find_map(|l| l.strip_prefix("PRETTY_NAME="));
-        let disk = nix::sys::statvfs::statvfs(path).ok();
+        let disk = DiskSpace::of(path).ok();
         let machine_id = [read("/etc/machine-id"), read("/var/lib/dbus/machine-id")];
         Machine {
             cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory_bytes: meminfo("MemTotal"),
-            disk_bytes: disk.map_or(0, |d| d.blocks() * d.fragment_size()),
+            disk_bytes: disk.map_or(0, |d| d.bytes.total),
             huge_pages: huge_pages(),
             machine_id: machine_id
                 .into_iter()
@@ -111,7 +113,7 @@ fn huge_pages() -> BTreeMap<String, u64> {
 impl Free {
     /// What is free now, on the filesystem at `path`.
     pub(crate) fn read(path: &Path) -> Free {
-        let disk = nix::sys::statvfs::statvfs(path).ok();
+        let disk = DiskSpace::of(path).ok();
         // `loadavg`'s fourth field is running/all.
         let load = read("/proc/loadavg");
         let processes = load
@@ -126,12 +128,12 @@ impl Free {
                 all: meminfo("MemTotal"),
             },
             disk: disk.map_or_else(Supply::default, |d| Supply {
-                free: d.blocks_available() * d.fragment_size(),
-                all: d.blocks() * d.fragment_size(),
+                free: d.bytes.available,
+                all: d.bytes.total,
             }),
             inodes: disk.map_or_else(Supply::default, |d| Supply {
-                free: d.files_available(),
-                all: d.files(),
+                free: d.inodes.available,
+                all: d.inodes.total,
             }),
             processes: Supply {
                 free: process_limit.saturating_sub(processes),

@@ -7,8 +7,8 @@ use health::Problem;
 use crate::healthz::STARTUP;
 
 /// Without these, pods do not run or are not reached. `proxy` stands for `proxy-…` as well.
-const NEEDED: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
-/// NotReady takes all the node's pods out of their Services, so what is mended within this time is not reported.
+const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
+/// NotReady takes all the node's pods out of their Services, so what recovers within this time is not reported.
 const GRACE: Duration = Duration::from_secs(5);
 /// The same for the start of an agent whose pods kept running.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
@@ -16,7 +16,9 @@ const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// The problems that keep the node from being Ready, each with its cause and fix.
 pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
     let counts = |check: &str| {
-        let mut rests = NEEDED.iter().filter_map(|name| check.strip_prefix(name));
+        let mut rests = REQUIRED_CHECKS
+            .iter()
+            .filter_map(|name| check.strip_prefix(name));
         check == STARTUP || rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
     };
     let counted = problems.iter().filter(|problem| counts(&problem.check));
@@ -50,14 +52,14 @@ mod tests {
         let problem = |check: &str| Problem {
             check: check.into(),
             cause: "broken".into(),
-            fix: "mend it".into(),
+            fix: "repair it".into(),
         };
         let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
         assert_eq!(
             causes(&checks.map(problem)),
             [
-                "dns: broken. Fix: mend it",
-                "proxy-task: broken. Fix: mend it"
+                "dns: broken. Fix: repair it",
+                "proxy-task: broken. Fix: repair it"
             ]
         );
     }

@@ -1,4 +1,6 @@
-//! Registers the node, and follows what becomes of its Node: deleted, lost by a restore, or taken by another machine.
+//! Registers the node, and watches what becomes of its Node: deleted, lost by a restore, or taken by another machine.
+//!
+//! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -71,7 +73,7 @@ fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored
     }
 }
 
-/// Tells a Node that a restore lost from one that was deleted.
+/// Distinguishes a Node that a restore lost from one that was deleted.
 #[derive(Debug, Default)]
 struct Restores {
     /// The cluster id under which the Node was last seen. Masters before 0.3 name none.
@@ -107,7 +109,7 @@ enum Error {
     Key(#[from] std::io::Error),
     #[error(transparent)]
     NameTaken(#[from] NameTaken),
-    #[error("the Node was deleted, and this machine is no node of the cluster any more")]
+    #[error("the Node was deleted, and this machine is no longer part of the cluster")]
     Deleted,
 }
 
@@ -208,7 +210,7 @@ impl Registrar {
                 let fix = "this master runs no pods until the name is free";
                 self.check.fail_with_fix(taken, fix);
             }
-            // The check `api-server` tells of these.
+            // The check `api-server` reports these.
             Err(Error::Api(error)) if matches!(api::code(&error), None | Some(401 | 409)) => {
                 return RETRY;
             }
@@ -227,10 +229,10 @@ impl Registrar {
     async fn reconcile(&self) -> Result<(), Error> {
         let name = &self.config.node_name;
         let mut cluster_id = self.cluster_id().await?;
-        let found = api::briefly(self.nodes().get_opt(name)).await?;
+        let found = api::with_heartbeat_timeout(self.nodes().get_opt(name)).await?;
         let mut restored = false;
         if found.is_none() {
-            // The restore may lie between the two reads.
+            // The restore may happen between the two reads.
             cluster_id = self.cluster_id().await?;
             restored = self
                 .restores
@@ -245,7 +247,7 @@ impl Registrar {
                 return Err(Error::Deleted);
             }
             (Step::Refuse, _) => {
-                self.tell_master(key?).await;
+                self.report_name_conflict(key?).await;
                 return Err(NameTaken(name.clone()).into());
             }
             (Step::Adopt, Some(node)) => match self.describe(&node, public).await {
@@ -320,7 +322,8 @@ impl Registrar {
             }),
             status: None,
         };
-        let node = api::briefly(self.nodes().create(&PostParams::default(), &node)).await?;
+        let node =
+            api::with_heartbeat_timeout(self.nodes().create(&PostParams::default(), &node)).await?;
         tracing::info!(node = self.config.node_name, "registered the node");
         Ok(node)
     }
@@ -338,17 +341,20 @@ impl Registrar {
             let metadata = json!({"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations});
             let (patch, params) = (json!({"metadata": metadata}), PatchParams::default());
             let (nodes, patch) = (self.nodes(), Patch::Merge(patch));
-            described = Some(api::briefly(nodes.patch(&node.name_any(), &params, &patch)).await?);
+            described = Some(
+                api::with_heartbeat_timeout(nodes.patch(&node.name_any(), &params, &patch)).await?,
+            );
         }
         *self.labelled.lock() = node.uid();
         Ok(described)
     }
 
-    /// Claims the Node in a dry run, whose refusal the master logs.
-    async fn tell_master(&self, key: &str) {
+    /// Claims the Node in a dry run, whose rejection the master logs.
+    async fn report_name_conflict(&self, key: &str) {
         let patch = Patch::Merge(json!({"metadata": {"annotations": {key::ANNOTATION: key}}}));
         let (nodes, params) = (self.nodes(), PatchParams::default().dry_run());
-        let _ = api::briefly(nodes.patch(&self.config.node_name, &params, &patch)).await;
+        let _ =
+            api::with_heartbeat_timeout(nodes.patch(&self.config.node_name, &params, &patch)).await;
     }
 
     /// None: the annotation must not be there.
@@ -378,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_is_told_from_a_deletion() {
+    fn a_restore_is_distinguished_from_a_deletion() {
         // The cluster id at some seconds after the Node went missing; whether the last of them means a restore.
         let check = |reads: &[(u64, Option<&str>)], expected: bool| {
             let (mut restores, start) = (Restores::default(), Instant::now());
@@ -423,7 +429,7 @@ mod tests {
         for (row, (state, node, restored, expected)) in table.into_iter().enumerate() {
             assert_eq!(decide(&state, node, Some("a"), restored), expected, "{row}");
         }
-        // Without room for a key on the disk.
+        // Without space for a key on the disk.
         assert_eq!(decide(&Pending, Some(&of_0_2), None, false), Adopt);
         assert_eq!(decide(&Pending, Some(&ours), None, false), Refuse);
     }

@@ -1,4 +1,6 @@
 //! The node's status out of the machine, the runtime and the configuration. Pure; the clock is an argument.
+//!
+//! Upstream: `pkg/kubelet/nodestatus`.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +17,15 @@ use k8s_openapi::jiff;
 use super::disk::shortage;
 use super::eviction::{EvictionHard, Resource};
 use super::machine::{Free, Machine, allocatable};
-use crate::abilities::{Abilities, Handler};
 use crate::config::AgentConfig;
+use crate::runtime_features::{HandlerFeatures, RuntimeFeatures};
 
 /// The version that the node reports: the Kubernetes that it behaves as, and which agent it is.
 pub(crate) const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
 /// The most images that a status lists, as the kubelet's.
-const IMAGES_LIMIT: usize = 50;
+const MAX_IMAGES: usize = 50;
 /// The most names that a status lists of one image.
-const NAMES_LIMIT: usize = 5;
+const MAX_NAMES_PER_IMAGE: usize = 5;
 
 /// What the runtime says of itself.
 #[derive(Debug, Clone, Default)]
@@ -31,8 +33,8 @@ pub(super) struct RuntimeView {
     pub(super) version: cri::VersionResponse,
     pub(super) conditions: Vec<cri::RuntimeCondition>,
     pub(super) images: Vec<cri::Image>,
-    pub(super) abilities: Abilities,
-    /// Why it does not answer, if so.
+    pub(super) runtime_features: RuntimeFeatures,
+    /// Why it does not respond, if so.
     pub(super) error: Option<String>,
     /// The agent's own checks that keep the node from being Ready, with their fixes.
     pub(super) failed_checks: Vec<String>,
@@ -144,26 +146,26 @@ pub(super) fn status(
         images: Some(images(&runtime.images)),
         node_info: Some(info(machine, runtime)),
         features: runtime
-            .abilities
+            .runtime_features
             .supplemental_groups_policy
-            .map(|able| NodeFeatures {
-                supplemental_groups_policy: Some(able),
+            .map(|features| NodeFeatures {
+                supplemental_groups_policy: Some(features),
             }),
-        runtime_handlers: handlers(&runtime.abilities),
+        runtime_handlers: handlers(&runtime.runtime_features),
         ..Default::default()
     }
 }
 
 /// What RuntimeClasses can name here; none if the runtime does not say.
-fn handlers(abilities: &Abilities) -> Option<Vec<NodeRuntimeHandler>> {
-    let one = |(name, able): (&String, &Handler)| NodeRuntimeHandler {
+fn handlers(runtime_features: &RuntimeFeatures) -> Option<Vec<NodeRuntimeHandler>> {
+    let one = |(name, features): (&String, &HandlerFeatures)| NodeRuntimeHandler {
         name: Some(name.clone()),
         features: Some(NodeRuntimeHandlerFeatures {
-            recursive_read_only_mounts: Some(able.recursive_read_only),
-            user_namespaces: Some(able.user_namespaces),
+            recursive_read_only_mounts: Some(features.recursive_read_only),
+            user_namespaces: Some(features.user_namespaces),
         }),
     };
-    let all: Vec<_> = abilities.handlers.iter().map(one).collect();
+    let all: Vec<_> = runtime_features.handlers.iter().map(one).collect();
     (!all.is_empty()).then_some(all)
 }
 
@@ -194,7 +196,7 @@ fn images(images: &[cri::Image]) -> Vec<ContainerImage> {
             .repo_digests
             .iter()
             .chain(&image.repo_tags)
-            .take(NAMES_LIMIT)
+            .take(MAX_NAMES_PER_IMAGE)
             .cloned()
             .collect();
         ContainerImage {
@@ -202,14 +204,14 @@ fn images(images: &[cri::Image]) -> Vec<ContainerImage> {
             size_bytes: i64::try_from(image.size).ok(),
         }
     };
-    sorted.into_iter().take(IMAGES_LIMIT).map(one).collect()
+    sorted.into_iter().take(MAX_IMAGES).map(one).collect()
 }
 
 /// A condition's status, reason and message.
-type Draft = (&'static str, String, String);
+type ConditionState = (&'static str, String, String);
 
 /// A condition that is good when it is False: reasons and messages for True and for False.
-fn pressure(bad: bool, yes: [&str; 2], no: [&str; 2]) -> Draft {
+fn pressure(bad: bool, yes: [&str; 2], no: [&str; 2]) -> ConditionState {
     let [reason, message] = if bad { yes } else { no };
     (
         if bad { "True" } else { "False" },
@@ -218,11 +220,11 @@ fn pressure(bad: bool, yes: [&str; 2], no: [&str; 2]) -> Draft {
     )
 }
 
-fn drafts(
+fn condition_states(
     eviction: &EvictionHard,
     free: &Free,
     runtime: &RuntimeView,
-) -> [(&'static str, Draft); 4] {
+) -> [(&'static str, ConditionState); 4] {
     let memory = eviction.short(Resource::Memory, free.memory);
     let disk = shortage(eviction, free);
     let short_of_disk = format!(
@@ -289,7 +291,7 @@ fn conditions(
             .flatten()
             .find(|c| c.type_ == kind)
     };
-    let build = |(kind, (status, reason, message)): (&str, Draft)| NodeCondition {
+    let build = |(kind, (status, reason, message)): (&str, ConditionState)| NodeCondition {
         type_: kind.into(),
         status: status.into(),
         reason: Some(reason),
@@ -300,7 +302,7 @@ fn conditions(
             .and_then(|c| c.last_transition_time.clone())
             .or(Some(Time(now))),
     };
-    drafts(eviction, free, runtime)
+    condition_states(eviction, free, runtime)
         .into_iter()
         .map(build)
         .collect()
@@ -320,7 +322,7 @@ pub(super) fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// Whether the API still shows what was written. Others mark a silent node Unknown, and a restore brings an old status back.
-pub(super) fn is_shown(own: &NodeStatus, stored: &NodeStatus) -> bool {
+pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
     let has_condition = |own: &NodeCondition| {
         let mut all = stored.conditions.iter().flatten();
         all.any(|c| (&c.type_, &c.status, &c.message) == (&own.type_, &own.status, &own.message))
@@ -344,8 +346,8 @@ pub(super) fn extended_changes(stored: &NodeStatus) -> BTreeMap<&str, Option<&Qu
         .chain(allocatable)
         .flat_map(BTreeMap::keys);
     let changes = names.filter(|name| name.contains('/')).filter_map(|name| {
-        let [wanted, shown] = [capacity, allocatable].map(|all| all?.get(name));
-        (wanted != shown).then_some((name.as_str(), wanted))
+        let [desired, shown] = [capacity, allocatable].map(|all| all?.get(name));
+        (desired != shown).then_some((name.as_str(), desired))
     });
     changes.collect()
 }
@@ -442,7 +444,7 @@ mod tests {
         let shown_after = |change: fn(&mut NodeStatus)| {
             let mut stored = own.clone();
             change(&mut stored);
-            is_shown(&own, &stored)
+            is_stored(&own, &stored)
         };
         assert!(shown_after(|s| s
             .conditions
@@ -472,10 +474,10 @@ mod tests {
     #[test]
     fn a_failed_check_is_the_message_of_ready() {
         let mut view = runtime(true);
-        view.failed_checks = vec!["dns: down. Fix: mend it".into()];
+        view.failed_checks = vec!["dns: down. Fix: repair it".into()];
         let status = build(&view, &NodeStatus::default(), 1);
         let ready = &status.conditions.unwrap()[3];
         assert_eq!(ready.status, "False");
-        assert_eq!(ready.message.as_deref(), Some("dns: down. Fix: mend it"));
+        assert_eq!(ready.message.as_deref(), Some("dns: down. Fix: repair it"));
     }
 }

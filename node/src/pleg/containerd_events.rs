@@ -1,4 +1,4 @@
-//! containerd's own event service, as far as it tells of containers that ended.
+//! containerd's own event service, as far as it reports containers that ended.
 
 use futures::{Stream, StreamExt};
 use prost::Message;
@@ -56,7 +56,7 @@ pub(super) async fn subscribe(
         .filter_map(|event| futures::future::ready(event.ok().and_then(|e| ended(&e)))))
 }
 
-/// The container whose first process the event tells the end of.
+/// The container whose first process exited according to the event.
 fn ended(envelope: &Envelope) -> Option<String> {
     let exit = TaskExit::decode(envelope.event.as_ref()?.value.as_slice()).ok()?;
     (exit.id == exit.container_id).then_some(exit.container_id)

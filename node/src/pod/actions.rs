@@ -10,7 +10,7 @@ use super::observed::Waiting;
 pub(crate) enum KillReason {
     /// Its sandbox went away.
     Replaced,
-    /// Its definition changed: another one follows in any case.
+    /// Its spec changed: another one follows in any case.
     Changed,
     /// The liveness probe failed.
     LivenessProbe,
@@ -36,7 +36,7 @@ pub(crate) enum Action {
         reason: KillReason,
         message: String,
     },
-    /// Tell the runtime of changed resources.
+    /// Send changed resources to the runtime.
     Resize,
     /// Start a container that was started `restart_count` times before; `crashed_at` is when its predecessor ended.
     Start {

@@ -1,5 +1,7 @@
 //! Exponential backoff in the kubelet's terms: doubled at each failure, forgotten after a long quiet time. Pure: the clock is
 //! handed in.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/util/flowcontrol/backoff.go`.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::jiff;

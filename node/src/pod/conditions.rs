@@ -1,4 +1,6 @@
 //! A pod's conditions, with the kubelet's reasons and messages. Pure; the clock is an argument.
+//!
+//! Upstream: `pkg/kubelet/status/generate.go`.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
@@ -9,7 +11,7 @@ use super::observed::Observed;
 use super::{resize, spec};
 
 /// Condition types that the node writes; all others belong to somebody else.
-pub(crate) const OWNED: [&str; 7] = [
+pub(crate) const KUBELET_CONDITIONS: [&str; 7] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -19,16 +21,16 @@ pub(crate) const OWNED: [&str; 7] = [
     resize::IN_PROGRESS,
 ];
 
-struct Draft {
+struct ConditionState {
     type_: &'static str,
     status: &'static str,
     reason: Option<&'static str>,
     message: Option<String>,
 }
 
-impl Draft {
-    fn yes(type_: &'static str) -> Draft {
-        Draft {
+impl ConditionState {
+    fn yes(type_: &'static str) -> ConditionState {
+        ConditionState {
             type_,
             status: "True",
             reason: None,
@@ -36,9 +38,9 @@ impl Draft {
         }
     }
 
-    fn no(type_: &'static str, reason: &'static str, message: String) -> Draft {
+    fn no(type_: &'static str, reason: &'static str, message: String) -> ConditionState {
         let message = (!message.is_empty()).then_some(message);
-        Draft {
+        ConditionState {
             type_,
             status: "False",
             reason: Some(reason),
@@ -61,7 +63,7 @@ pub(crate) fn conditions(
         initialized(pod, status),
         ready(pod, &containers_ready),
         containers_ready,
-        Draft::yes("PodScheduled"),
+        ConditionState::yes("PodScheduled"),
     ];
     let written = |type_: &str| {
         previous
@@ -101,20 +103,20 @@ pub(crate) fn conditions(
         .unwrap_or_default();
     list.extend(
         api.iter()
-            .filter(|c| !OWNED.contains(&c.type_.as_str()))
+            .filter(|c| !KUBELET_CONDITIONS.contains(&c.type_.as_str()))
             .cloned(),
     );
     list
 }
 
-fn ready_to_start(pod: &Pod, observed: &Observed) -> Draft {
+fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
     let ready = observed
         .ready_sandbox()
         .is_some_and(|s| spec::host_network(pod) || !s.ips.is_empty());
     if ready && !observed.finished {
-        return Draft::yes("PodReadyToStartContainers");
+        return ConditionState::yes("PodReadyToStartContainers");
     }
-    Draft {
+    ConditionState {
         type_: "PodReadyToStartContainers",
         status: "False",
         reason: None,
@@ -122,7 +124,7 @@ fn ready_to_start(pod: &Pod, observed: &Observed) -> Draft {
     }
 }
 
-fn initialized(pod: &Pod, status: &PodStatus) -> Draft {
+fn initialized(pod: &Pod, status: &PodStatus) -> ConditionState {
     let statuses = status
         .init_container_statuses
         .as_deref()
@@ -148,26 +150,26 @@ fn initialized(pod: &Pod, status: &PodStatus) -> Draft {
         .map(|c| c.name.as_str())
         .collect();
     if status.phase.as_deref() == Some("Succeeded") {
-        return Draft {
+        return ConditionState {
             reason: Some("PodCompleted"),
-            ..Draft::yes("Initialized")
+            ..ConditionState::yes("Initialized")
         };
     }
     if incomplete.is_empty() {
-        return Draft::yes("Initialized");
+        return ConditionState::yes("Initialized");
     }
     let message = format!(
         "containers with incomplete status: [{}]",
         incomplete.join(" ")
     );
-    Draft::no("Initialized", "ContainersNotInitialized", message)
+    ConditionState::no("Initialized", "ContainersNotInitialized", message)
 }
 
-fn containers_ready(pod: &Pod, status: &PodStatus) -> Draft {
+fn containers_ready(pod: &Pod, status: &PodStatus) -> ConditionState {
     const TYPE: &str = "ContainersReady";
     match status.phase.as_deref() {
-        Some("Succeeded") => return Draft::no(TYPE, "PodCompleted", String::new()),
-        Some("Failed") => return Draft::no(TYPE, "PodFailed", String::new()),
+        Some("Succeeded") => return ConditionState::no(TYPE, "PodCompleted", String::new()),
+        Some("Failed") => return ConditionState::no(TYPE, "PodFailed", String::new()),
         _ => {}
     }
     let statuses = status
@@ -186,18 +188,18 @@ fn containers_ready(pod: &Pod, status: &PodStatus) -> Draft {
         .filter(|name| !by_name.get(name).copied().unwrap_or(false))
         .collect();
     if unready.is_empty() {
-        return Draft::yes(TYPE);
+        return ConditionState::yes(TYPE);
     }
-    Draft::no(
+    ConditionState::no(
         TYPE,
         "ContainersNotReady",
         format!("containers with unready status: [{}]", unready.join(" ")),
     )
 }
 
-fn ready(pod: &Pod, containers: &Draft) -> Draft {
+fn ready(pod: &Pod, containers: &ConditionState) -> ConditionState {
     if containers.status != "True" {
-        return Draft {
+        return ConditionState {
             type_: "Ready",
             message: containers.message.clone(),
             ..*containers
@@ -230,8 +232,8 @@ fn ready(pod: &Pod, containers: &Draft) -> Draft {
         )
         .collect();
     if unmet.is_empty() {
-        Draft::yes("Ready")
+        ConditionState::yes("Ready")
     } else {
-        Draft::no("Ready", "ReadinessGatesNotReady", unmet.join(", "))
+        ConditionState::no("Ready", "ReadinessGatesNotReady", unmet.join(", "))
     }
 }

@@ -1,7 +1,9 @@
 //! The decision: what is wanted and what is observed in, the next steps out. Pure; the clock is an argument.
 //!
-//! It answers with the steps that can be taken now; the worker takes them, looks again and asks again, until the answer is empty
+//! It returns the steps that can be taken now; the worker takes them, looks again and asks again, until the result is empty
 //! or only holds back. A pod that is being terminated is not decided here: nothing of it is started any more.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
 use std::collections::HashMap;
 

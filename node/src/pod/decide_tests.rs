@@ -251,7 +251,7 @@ fn ephemeral_containers_run_once() {
     check(once, &["a 0", "e running"], "finish");
 }
 
-/// A container that ends well when it is told to make room is started again all the same, and at once.
+/// A container that ends well when it is killed to be replaced is started again all the same, and at once.
 #[test]
 fn a_replaced_container_has_a_successor() {
     let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));

@@ -1,4 +1,6 @@
 //! The steps of the decision taken for real: volumes and containers.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container.go`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use super::spec;
 use super::worker::Worker;
 use crate::container_config::{Inputs, container_config, log_path};
 use crate::env::{Sources, environment};
-use crate::pull::Wanted;
+use crate::pull::ImageRequest;
 use crate::{hooks, logs};
 
 /// Wait before a container that could not be created is tried again, as the kubelet's.
@@ -91,7 +93,7 @@ impl Worker {
                     restart_count,
                     crashed_at,
                 } => {
-                    // One at a time: the status tells of each as soon as it runs.
+                    // One at a time: the status reports each as soon as it runs.
                     return self
                         .start(pod, &sources, &name, restart_count, crashed_at)
                         .await
@@ -105,7 +107,7 @@ impl Worker {
 
     fn report_result(&self, what: &str, result: Result<(), tonic::Status>) -> bool {
         if let Err(error) = &result {
-            tracing::warn!(%error, "cannot {what}");
+            tracing::warn!(%error, "failed to {what}");
         }
         result.is_ok()
     }
@@ -197,8 +199,10 @@ impl Worker {
         let log_directory = sandbox.log_directory.clone();
         let images = self.image_volumes(pod, container, sources, &sandbox, &isolation);
         let images = images.await?;
-        let wanted = Wanted::by_container(container);
-        let image = self.pull(pod, wanted, sources, sandbox.clone()).await?;
+        let image_request = ImageRequest::by_container(container);
+        let image = self
+            .pull(pod, image_request, sources, sandbox.clone())
+            .await?;
         let config = self
             .container_config(
                 pod,
@@ -213,7 +217,7 @@ impl Worker {
         let config = config.map_err(StartError::config)?;
         self.remove_unstarted(&container.name).await?;
         if let Err(error) = mounts::create_log_directory(pod, &container.name) {
-            tracing::warn!(%error, "cannot create the log directory");
+            tracing::warn!(%error, "failed to create the log directory");
         }
         self.actuated(pod, container);
         let request = cri::CreateContainerRequest {
@@ -236,7 +240,7 @@ impl Worker {
         let log = Path::new(&log_directory).join(log_path(&container.name, restart_count));
         let (namespace, pod_name) = (spec::namespace(pod), spec::name(pod));
         if let Err(error) = logs::link(namespace, pod_name, &container.name, &id, &log) {
-            tracing::debug!(%error, "cannot link a log");
+            tracing::debug!(%error, "failed to symlink a container log");
         }
         self.post_start(pod, container, &id).await
     }
@@ -273,7 +277,7 @@ impl Worker {
                 pod_ips: &fields.pod_ips,
                 cluster_domain: &domain,
                 restart_count,
-                recursive_read_only: isolation.able.recursive_read_only,
+                recursive_read_only: isolation.features.recursive_read_only,
                 users: &users,
             }
             .prepare()

@@ -1,5 +1,5 @@
-//! Ephemeral containers (KEP-277, `kubectl debug`): added to a pod that runs, started once, never again, and no part of what the pod is
-//! judged by. Pure.
+//! Ephemeral containers (KEP-277, `kubectl debug`): added to a pod that runs, started once, never again, and ignored for the
+//! pod's phase and readiness. Pure.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
@@ -9,7 +9,7 @@ use super::actions::Action;
 use super::decide::start;
 use super::observed::{Observed, State};
 
-fn definitions(pod: &Pod) -> &[EphemeralContainer] {
+fn ephemeral_containers(pod: &Pod) -> &[EphemeralContainer] {
     pod.spec
         .as_ref()
         .and_then(|s| s.ephemeral_containers.as_deref())
@@ -18,18 +18,18 @@ fn definitions(pod: &Pod) -> &[EphemeralContainer] {
 
 /// The pod's ephemeral containers in the terms of all others.
 pub(crate) fn containers(pod: &Pod) -> Vec<Container> {
-    definitions(pod).iter().map(as_container).collect()
+    ephemeral_containers(pod).iter().map(as_container).collect()
 }
 
 /// The ephemeral container of that name in the terms of all others.
 pub(super) fn container(pod: &Pod, name: &str) -> Option<Container> {
-    let found = definitions(pod).iter().find(|c| c.name == name);
+    let found = ephemeral_containers(pod).iter().find(|c| c.name == name);
     found.map(as_container)
 }
 
 /// Whose processes an ephemeral container shall see.
 pub(super) fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
-    let found = definitions(pod).iter().find(|c| c.name == name)?;
+    let found = ephemeral_containers(pod).iter().find(|c| c.name == name)?;
     let target = found.target_container_name.as_deref();
     target.filter(|t| !t.is_empty())
 }
@@ -45,8 +45,8 @@ pub(super) fn decide(pod: &Pod, observed: &Observed, now: Timestamp, actions: &m
 }
 
 /// Every field but the target; those that the API refuses here (ports, probes, hooks, resources) are none.
-fn as_container(definition: &EphemeralContainer) -> Container {
-    let own = definition.clone();
+fn as_container(container_spec: &EphemeralContainer) -> Container {
+    let own = container_spec.clone();
     Container {
         args: own.args,
         command: own.command,
@@ -76,12 +76,12 @@ mod tests {
     /// A field that a later API adds to ephemeral containers must not be forgotten.
     #[test]
     fn nothing_is_lost_on_the_way() {
-        let definition = json!({"name": "e", "args": ["a"], "command": ["c"], "image": "i", "imagePullPolicy": "Never",
+        let container_spec = json!({"name": "e", "args": ["a"], "command": ["c"], "image": "i", "imagePullPolicy": "Never",
             "env": [{"name": "A", "value": "1"}], "envFrom": [{"prefix": "p"}], "securityContext": {"privileged": true},
             "stdin": true, "stdinOnce": true, "terminationMessagePath": "/m", "terminationMessagePolicy": "File", "tty": true,
             "volumeDevices": [{"name": "d", "devicePath": "/d"}], "volumeMounts": [{"name": "v", "mountPath": "/v"}],
             "workingDir": "/w"});
-        let mut with_target = definition.clone();
+        let mut with_target = container_spec.clone();
         with_target["targetContainerName"] = "a".into();
         let pod: Pod = serde_json::from_value(
             json!({"spec": {"containers": [{"name": "a"}], "ephemeralContainers": [with_target]}}),
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(target(&pod, "e"), Some("a"));
         assert_eq!(
             serde_json::to_value(&containers(&pod)[0]).expect("json"),
-            definition
+            container_spec
         );
     }
 }

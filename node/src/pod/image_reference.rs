@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_judged_as_by_the_kubelet() {
+    fn names_are_validated_as_by_the_kubelet() {
         let hex = "ab".repeat(32);
         for (image, verdict) in [
             ("busybox", Ok(())),

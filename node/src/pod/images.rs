@@ -14,7 +14,7 @@ use super::{image_reference, spec};
 use crate::env::Sources;
 use crate::fieldref::quote;
 use crate::metrics;
-use crate::pull::{Pull, Wanted};
+use crate::pull::{ImageRequest, Pull};
 use crate::volumes::{ImageSource, ImageVolume};
 
 /// Wait after a first failed pull; the next failures follow the backoff.
@@ -28,17 +28,17 @@ impl Worker {
     pub(super) async fn pull(
         &mut self,
         pod: &Pod,
-        wanted: Wanted<'_>,
+        image_request: ImageRequest<'_>,
         sources: &Sources,
         sandbox: cri::PodSandboxConfig,
     ) -> Result<cri::Image, StartError> {
-        self.check_image_name(pod, wanted)?;
+        self.check_image_name(pod, image_request)?;
         let pull = Pull {
             cri: &self.shared.cri,
             recorder: &self.shared.recorder,
             records: &self.shared.pull_records,
             pod,
-            wanted,
+            image_request,
             sources,
             sandbox,
         };
@@ -59,15 +59,19 @@ impl Worker {
     }
 
     /// No registry is asked for what cannot be an image's name.
-    fn check_image_name(&self, pod: &Pod, wanted: Wanted<'_>) -> Result<(), StartError> {
+    fn check_image_name(
+        &self,
+        pod: &Pod,
+        image_request: ImageRequest<'_>,
+    ) -> Result<(), StartError> {
         const REASON: &str = "InvalidImageName";
-        image_reference::check(wanted.image).map_err(|why| {
-            let image = quote(wanted.image);
+        image_reference::check(image_request.image).map_err(|why| {
+            let image = quote(image_request.image);
             let message = format!(
                 "Failed to apply default image tag {image}: couldn't parse image name {image}: {why}"
             );
             let recorder = &self.shared.recorder;
-            recorder.warning(pod, wanted.container, "InspectFailed", &message);
+            recorder.warning(pod, image_request.container, "InspectFailed", &message);
             StartError {
                 event: format!("Error: {REASON}"),
                 ..StartError::new(REASON, message)
@@ -92,12 +96,14 @@ impl Worker {
                 continue;
             };
             let reference = asked.reference.as_deref().unwrap_or_default();
-            let wanted = Wanted {
+            let image_request = ImageRequest {
                 image: reference,
                 policy: asked.pull_policy.as_deref().unwrap_or_default(),
                 container: None,
             };
-            let image = self.pull(pod, wanted, sources, sandbox.clone()).await?;
+            let image = self
+                .pull(pod, image_request, sources, sandbox.clone())
+                .await?;
             let source = ImageVolume {
                 pod_uid: spec::uid(pod),
                 name: &volume.name,

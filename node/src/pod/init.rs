@@ -33,7 +33,7 @@ pub(super) fn decide(
         .iter()
         .any(|c| here(&c.name).is_some());
     let specs = spec::init_containers(pod);
-    // The last init container that ran tells how far it is: those before it may have been collected as garbage.
+    // The last init container that ran shows how far it is: those before it may have been collected as garbage.
     let reached = specs.iter().rposition(|c| here(&c.name).is_some());
     for (index, container) in specs.iter().enumerate() {
         let passed = initialized || reached.is_some_and(|r| index < r);

@@ -1,4 +1,6 @@
 //! Containers that are killed: hooks first, then the runtime's stop with what is left of the grace period.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container.go`.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +9,8 @@ use k8s_openapi::api::core::v1::{LifecycleHandler, Pod};
 
 use super::observed::Container;
 use super::spec;
+use crate::cri::describe;
 use crate::hooks;
-use crate::pull::describe;
 use crate::shared::Shared;
 
 /// What is left to a container after a preStop hook used up its time, in seconds.
@@ -51,7 +53,7 @@ impl Killer<'_> {
         };
         let stopped = self.shared.cri.stop_container(id, left).await;
         stopped.inspect_err(|error| {
-            tracing::warn!(%error, container = name, "cannot stop the container");
+            tracing::warn!(%error, container = name, "failed to stop the container");
         })
     }
 

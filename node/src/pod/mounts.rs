@@ -1,4 +1,6 @@
-//! A container's mounts: its volumes, `/etc/hosts` and the place for its termination message.
+//! A container's mounts: its volumes, `/etc/hosts` and its termination log.
+//!
+//! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use super::{nested_mounts, spec};
 use crate::container_config::termination_message_path;
 use crate::expand::expand;
 use crate::resolv;
-use crate::volumes::{ImageSource, Mounted, bind_subpath, is_sealed, share};
+use crate::volumes::{ImageSource, Mounted, bind_subpath, is_read_only_overlay, share};
 
 /// What mounts are made of.
 pub(super) struct Mounts<'a> {
@@ -36,7 +38,7 @@ pub(super) struct Mounts<'a> {
 /// Whether the mount and all mounts below it are to be read-only (KEP-3857).
 pub(super) fn is_recursive_read_only(
     mount: &VolumeMount,
-    able: bool,
+    features: bool,
 ) -> Result<bool, RecursiveReadOnlyError> {
     let mode = mount.recursive_read_only.as_deref().unwrap_or("Disabled");
     let volume = || mount.name.clone();
@@ -48,8 +50,8 @@ pub(super) fn is_recursive_read_only(
             volume: volume(),
             propagation: propagation.into(),
         }),
-        "IfPossible" => Ok(able),
-        "Enabled" if able => Ok(true),
+        "IfPossible" => Ok(features),
+        "Enabled" if features => Ok(true),
         "Enabled" => Err(RecursiveReadOnlyError::Unsupported(volume())),
         mode => Err(RecursiveReadOnlyError::UnknownMode(mode.into())),
     }
@@ -93,8 +95,8 @@ pub(super) fn devices(
     mounted: &Mounted,
 ) -> Result<Vec<cri::Device>, MountError> {
     let all = container.volume_devices.iter().flatten();
-    let device = |wanted: &VolumeDevice| {
-        let (name, path) = (&wanted.name, &wanted.device_path);
+    let device = |volume_device: &VolumeDevice| {
+        let (name, path) = (&volume_device.name, &volume_device.device_path);
         if !path.starts_with('/') {
             return Err(MountError::RelativeDevicePath(path.clone()));
         }
@@ -137,8 +139,8 @@ impl Mounts<'_> {
     /// `mounts` are those of the container's volumes, in their order.
     fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), MountError> {
         let volumes = spec::volumes(self.pod);
-        for (asked, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
-            let name = &asked.name;
+        for (volume_mount, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
+            let name = &volume_mount.name;
             if volumes.iter().any(|v| v.name == *name && is_content(v)) {
                 nested_mounts::make_mount_points(outer, mounts).map_err(|source| {
                     MountError::NestedMountPoints {
@@ -163,12 +165,12 @@ impl Mounts<'_> {
         }
         .clone();
         if let Some(subpath) = subpath {
-            let place = self
+            let bind_dir = self
                 .pod_dir
                 .join("volume-subpaths")
                 .join(&mount.name)
                 .join(&self.container.name);
-            path = bind_subpath(&path, &subpath, &place.join(index.to_string()))
+            path = bind_subpath(&path, &subpath, &bind_dir.join(index.to_string()))
                 .map_err(|error| MountError::Volume(error.into()))?;
         }
         let propagation = match mount.mount_propagation.as_deref() {
@@ -177,15 +179,15 @@ impl Mounts<'_> {
             _ => cri::MountPropagation::PropagationPrivate,
         };
         let recursive = is_recursive_read_only(mount, self.recursive_read_only)?;
-        let definition = spec::volumes(self.pod)
+        let volume_spec = spec::volumes(self.pod)
             .iter()
             .find(|v| v.name == mount.name);
-        let readonly = match definition {
-            // A flag would take the place of those that an image is mounted with, `noexec` among them.
-            Some(v) if v.image.is_some() => recursive || !is_sealed(&path),
-            definition => {
+        let readonly = match volume_spec {
+            // A flag would replace those that an image is mounted with, `noexec` among them.
+            Some(v) if v.image.is_some() => recursive || !is_read_only_overlay(&path),
+            volume_spec => {
                 mount.read_only == Some(true)
-                    || definition.is_some_and(is_content)
+                    || volume_spec.is_some_and(is_content)
                     || self.mounted.read_only.contains(&mount.name)
             }
         };
@@ -198,7 +200,8 @@ impl Mounts<'_> {
             readonly,
             recursive_read_only: recursive,
             // What is the node's own keeps its labels.
-            selinux_relabel: definition.is_some_and(|v| v.host_path.is_none() && v.image.is_none()),
+            selinux_relabel: volume_spec
+                .is_some_and(|v| v.host_path.is_none() && v.image.is_none()),
             propagation: propagation.into(),
             ..Default::default()
         })
@@ -294,16 +297,16 @@ mod tests {
 
     #[test]
     fn what_is_read_only_to_the_ground() {
-        let check = |more: Value, able, expect: Result<bool, &str>| {
+        let check = |more: Value, features, expect: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v"});
             mount
                 .as_object_mut()
                 .expect("an object")
                 .extend(more.as_object().expect("an object").clone());
             let mount: VolumeMount = serde_json::from_value(mount).expect("a mount");
-            let found = is_recursive_read_only(&mount, able).map_err(|e| e.to_string());
-            let wanted = "volume \"v\" requested recursive read-only mode, but it is not";
-            let expect = expect.map_err(|why| format!("{wanted} {why}"));
+            let found = is_recursive_read_only(&mount, features).map_err(|e| e.to_string());
+            let volume_device = "volume \"v\" requested recursive read-only mode, but it is not";
+            let expect = expect.map_err(|why| format!("{volume_device} {why}"));
             assert_eq!(found, expect, "{more}");
         };
         let mode = |mode: &str| json!({"readOnly": true, "recursiveReadOnly": mode});

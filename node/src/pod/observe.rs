@@ -1,4 +1,4 @@
-//! Looks at a pod in the runtime: its sandboxes and containers, newest first. What cannot change any more is asked once.
+//! Reads a pod's state from the runtime: its sandboxes and containers, newest first. What cannot change any more is asked once.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -74,9 +74,9 @@ impl Observer {
 
     async fn sandbox(&mut self, item: &cri::PodSandbox) -> Result<Sandbox, tonic::Status> {
         let ready = item.state() == cri::PodSandboxState::SandboxReady;
-        if let Some(known) = self.sandboxes.get_mut(&item.id) {
-            known.ready = ready;
-            return Ok(known.clone());
+        if let Some(cached) = self.sandboxes.get_mut(&item.id) {
+            cached.ready = ready;
+            return Ok(cached.clone());
         }
         let status = self.cri.sandbox_status(&item.id).await?.unwrap_or_default();
         let options = status
@@ -106,8 +106,8 @@ impl Observer {
         &mut self,
         item: &cri::Container,
     ) -> Result<Option<Container>, tonic::Status> {
-        if let Some(known) = self.dead.get(&item.id) {
-            return Ok(Some(known.clone()));
+        if let Some(cached) = self.dead.get(&item.id) {
+            return Ok(Some(cached.clone()));
         }
         let Some(status) = self.cri.container_status(&item.id).await? else {
             return Ok(None);
@@ -131,23 +131,23 @@ fn add_removed(
     now: Timestamp,
 ) {
     for container in listed.iter().filter(|c| c.state != State::Created) {
-        let known = newest.get(&container.name);
-        if known.is_none_or(|known| known.restart_count <= container.restart_count) {
+        let cached = newest.get(&container.name);
+        if cached.is_none_or(|cached| cached.restart_count <= container.restart_count) {
             newest.insert(container.name.clone(), container.clone());
         }
     }
-    for known in newest.values_mut() {
-        if listed.iter().any(|c| c.id == known.id) {
+    for cached in newest.values_mut() {
+        if listed.iter().any(|c| c.id == cached.id) {
             continue;
         }
-        if known.state != State::Exited {
-            known.state = State::Exited;
-            known.exit_code = REMOVED_EXIT_CODE;
-            known.finished_at = i64::try_from(now.as_nanosecond()).unwrap_or_default();
-            known.reason = "ContainerStatusUnknown".into();
-            known.message = "The container was removed from the runtime while it ran".into();
+        if cached.state != State::Exited {
+            cached.state = State::Exited;
+            cached.exit_code = REMOVED_EXIT_CODE;
+            cached.finished_at = i64::try_from(now.as_nanosecond()).unwrap_or_default();
+            cached.reason = "ContainerStatusUnknown".into();
+            cached.message = "The container was removed from the runtime while it ran".into();
         }
-        listed.push(known.clone());
+        listed.push(cached.clone());
     }
 }
 

@@ -1,4 +1,4 @@
-//! What is known of a pod besides its definition: the runtime's sandboxes and containers, probe results, backoff.
+//! What is known of a pod besides its spec: the runtime's sandboxes and containers, probe results, backoff.
 //!
 //! It is the second input of `decide` and `status`. It must not know how any of it was found out.
 
@@ -130,17 +130,17 @@ pub(crate) struct Waiting {
 /// How far a change of the pod's resources has come (KEP-1287).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Resize {
-    /// What the runtime was last told, by container.
+    /// The resources last sent to the runtime, by container.
     pub(crate) actuated: Resources,
-    /// Why the definition's resources are not the pod's: `Deferred` or `Infeasible`.
+    /// Why the spec's resources are not the pod's: `Deferred` or `Infeasible`.
     pub(crate) pending: Option<Waiting>,
-    /// Generation of the definition whose resources are being set.
+    /// Generation of the spec whose resources are being set.
     pub(crate) in_progress: Option<i64>,
     /// Why they could not be set at the last try.
     pub(crate) error: Option<String>,
 }
 
-/// All that is known of a pod besides its definition.
+/// All that is known of a pod besides its spec.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observed {
     /// Newest first.
@@ -154,13 +154,13 @@ pub(crate) struct Observed {
     /// Why the last start of a container did not come to pass, by container name.
     pub(crate) waiting: BTreeMap<String, Waiting>,
     pub(crate) resize: Resize,
-    /// Ids of containers that were ended for a change in their definition: others follow them, whatever the pod's policy.
+    /// Ids of containers that were ended for a change in their spec: others follow them, whatever the pod's policy.
     pub(crate) replaced: BTreeSet<String>,
     /// Ids of sandboxes that this worker has stopped. One that died by itself still has its address.
     pub(crate) stopped: BTreeSet<String>,
     /// Whether its runtime makes read-only what is mounted below a read-only volume.
     pub(crate) recursive_read_only: bool,
-    /// The pod was told to end, and for good (deadline, deletion); nothing is started any more.
+    /// The pod is terminating for good (deadline, deletion); nothing is started any more.
     pub(crate) terminating: bool,
     /// The pod has ended: nothing of it runs any more.
     pub(crate) finished: bool,
@@ -169,7 +169,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    /// Whether the container ended only to make room for its successor.
+    /// Whether the container ended only to be replaced.
     pub(crate) fn is_replaced(&self, container: &Container) -> bool {
         self.replaced.contains(&container.id)
     }

@@ -1,4 +1,6 @@
 //! A pod's phase out of its containers' statuses, as the kubelet computes it. Pure.
+//!
+//! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
@@ -6,7 +8,7 @@ use super::spec;
 
 /// How many containers are in which state.
 #[derive(Default)]
-struct Tally {
+struct StateCounts {
     unknown: u32,
     running: u32,
     waiting: u32,
@@ -34,7 +36,7 @@ fn find<'a>(statuses: &'a [ContainerStatus], name: &str) -> Option<&'a Container
     statuses.iter().find(|s| s.name == name)
 }
 
-impl Tally {
+impl StateCounts {
     fn count_init(&mut self, pod: &Pod, statuses: &[ContainerStatus]) {
         for container in spec::init_containers(pod) {
             let Some(status) = find(statuses, &container.name) else {
@@ -100,7 +102,7 @@ pub(crate) fn phase(
     ordinary: &[ContainerStatus],
     ended: bool,
 ) -> &'static str {
-    let mut tally = Tally::default();
+    let mut tally = StateCounts::default();
     tally.count_init(pod, init);
     tally.count_ordinary(pod, ordinary);
     if tally.failed_init {

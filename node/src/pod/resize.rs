@@ -1,5 +1,7 @@
-//! A change of a running pod's resources (KEP-1287): which containers are told, which are started anew, and what is said of it. Pure;
+//! A change of a running pod's resources (KEP-1287): which containers are updated in place, which are restarted, and what is reported. Pure;
 //! `act` does it.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
 mod act;
 
@@ -13,27 +15,27 @@ use super::spec;
 use crate::error::aggregate;
 use crate::resources::{Amounts, amounts};
 
-/// Condition: the definition's resources are not the pod's yet.
+/// Condition: the spec's resources are not the pod's yet.
 pub(super) const PENDING: &str = "PodResizePending";
 /// Condition: the pod's new resources are not set for all of its containers yet.
 pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// What the container shall have and what it has, if they differ.
 fn difference(container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
-    let wanted = amounts(&container.resources.clone().unwrap_or_default());
+    let desired = amounts(&container.resources.clone().unwrap_or_default());
     // Nothing is known of a container that nobody has changed.
     let has = amounts(observed.resize.actuated.get(&container.name)?);
-    (wanted != has).then_some((wanted, has))
+    (desired != has).then_some((desired, has))
 }
 
 /// Whether the container's policy asks for a new process when these resources change.
-fn needs_restart(container: &Spec, (wanted, has): (Amounts, Amounts)) -> bool {
+fn needs_restart(container: &Spec, (desired, has): (Amounts, Amounts)) -> bool {
     let changed = |resource: &str| {
         let of = |a: Amounts| match resource {
             "cpu" => (a.requests.cpu, a.limits.cpu),
             _ => (a.requests.memory, a.limits.memory),
         };
-        of(wanted) != of(has)
+        of(desired) != of(has)
     };
     let mut policies = container.resize_policy.iter().flatten();
     policies.any(|p| p.restart_policy == "RestartContainer" && changed(&p.resource_name))
@@ -57,34 +59,34 @@ pub(super) fn decide(
     }
 }
 
-/// A running container whose resources are not those that its pod was promised.
+/// A running container whose resources are not those allocated to it.
 struct Outdated<'a> {
     container: &'a Spec,
     id: &'a str,
-    wanted: Amounts,
+    desired: Amounts,
     has: Amounts,
 }
 
 impl Outdated<'_> {
     fn needs_restart(&self) -> bool {
-        needs_restart(self.container, (self.wanted, self.has))
+        needs_restart(self.container, (self.desired, self.has))
     }
 }
 
 /// All such containers, those that get less before those that get more.
 fn outdated<'a>(pod: &'a Pod, observed: &'a Observed) -> Vec<Outdated<'a>> {
     let one = |container: &'a Spec| {
-        let (wanted, has) = difference(container, observed)?;
+        let (desired, has) = difference(container, observed)?;
         let running = observed.running().find(|r| r.name == container.name)?;
         Some(Outdated {
             container,
             id: &running.id,
-            wanted,
+            desired,
             has,
         })
     };
     let mut found: Vec<_> = spec::all_containers(pod).filter_map(one).collect();
-    found.sort_by_key(|o| o.wanted.limits.exceeds(o.has.limits));
+    found.sort_by_key(|o| o.desired.limits.exceeds(o.has.limits));
     found
 }
 
@@ -147,7 +149,7 @@ fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result
     }
 }
 
-/// The conditions that tell of a resize; none when there is none.
+/// The conditions that report a resize; none when there is none.
 pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCondition> {
     let condition = |type_: &str, reason: Option<&str>, message: Option<&str>, generation| {
         let owned = |text: Option<&str>| text.map(str::to_string);
@@ -176,24 +178,24 @@ pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCon
 #[serde(rename_all = "camelCase")]
 struct Summary<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    init_containers: Vec<OfContainer<'a>>,
+    init_containers: Vec<ContainerResources<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    containers: Vec<OfContainer<'a>>,
+    containers: Vec<ContainerResources<'a>>,
     generation: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a str>,
 }
 
 #[derive(Serialize)]
-struct OfContainer<'a> {
+struct ContainerResources<'a> {
     name: &'a str,
     resources: ResourceRequirements,
 }
 
-fn named(containers: &[Spec]) -> Vec<OfContainer<'_>> {
+fn named(containers: &[Spec]) -> Vec<ContainerResources<'_>> {
     let mut found = Vec::new();
     for container in containers {
-        found.push(OfContainer {
+        found.push(ContainerResources {
             name: &container.name,
             resources: container.resources.clone().unwrap_or_default(),
         });

@@ -1,4 +1,6 @@
 //! A pod's sandbox made for real, and what keeps the pod apart from its node: the handler of its RuntimeClass and its user ids.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`, `pkg/kubelet/runtimeclass`.
 
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Pod;
@@ -7,10 +9,10 @@ use kube::Api;
 
 use super::spec;
 use super::worker::Worker;
-use crate::abilities::Handler;
-use crate::pull::describe;
+use crate::cri::describe;
 use crate::resolv::ClusterDns;
-use crate::sandbox_config::{self, Given};
+use crate::runtime_features::HandlerFeatures;
+use crate::sandbox_config::{self, SandboxInputs};
 use crate::{api, user_ids};
 
 /// The same for a pod's sandbox and all its containers.
@@ -20,7 +22,7 @@ pub(super) struct Isolation {
     handler: String,
     pub(super) users: cri::UserNamespace,
     /// What the handler can do.
-    pub(super) able: Handler,
+    pub(super) features: HandlerFeatures,
 }
 
 /// Why a pod's RuntimeClass or user namespace cannot be applied, in the kubelet's words.
@@ -59,19 +61,25 @@ impl Worker {
             return Ok(known.clone());
         }
         let handler = self.runtime_handler(pod).await?;
-        let found = self.shared.abilities.read().handlers.get(&handler).copied();
-        let users = if spec::wants_own_users(pod) {
-            own_users_possible(&handler, found)?;
+        let found = self
+            .shared
+            .runtime_features
+            .read()
+            .handlers
+            .get(&handler)
+            .copied();
+        let users = if spec::uses_user_namespace(pod) {
+            check_user_namespaces(&handler, found)?;
             self.shared.user_ids.allocate(spec::uid(pod))?
         } else {
             user_ids::of_node()
         };
-        let able = found.unwrap_or_default();
-        self.observed.recursive_read_only = able.recursive_read_only;
+        let features = found.unwrap_or_default();
+        self.observed.recursive_read_only = features.recursive_read_only;
         let isolation = Isolation {
             handler,
             users,
-            able,
+            features,
         };
         self.isolation = Some(isolation.clone());
         Ok(isolation)
@@ -108,10 +116,10 @@ impl Worker {
             Err(error) => return self.no_sandbox(pod, &error.to_string()),
         };
         self.shared.cgroups.create_pod(pod);
-        self.shared.weigh_classes();
+        self.shared.update_qos_cgroups();
         let config = self.sandbox_config(pod, attempt, &isolation);
         if let Err(error) = std::fs::create_dir_all(&config.log_directory) {
-            tracing::warn!(%error, path = config.log_directory, "cannot create the log directory");
+            tracing::warn!(%error, path = config.log_directory, "failed to create the log directory");
         }
         let created = self.shared.cri.run_sandbox(config, isolation.handler);
         match created.await {
@@ -139,7 +147,7 @@ impl Worker {
     ) -> cri::PodSandboxConfig {
         // The host may have moved to another network since the last pod.
         let host = std::fs::read_to_string(node_network::host_resolv_conf()).unwrap_or_default();
-        let given = Given {
+        let inputs = SandboxInputs {
             dns: &ClusterDns {
                 host,
                 ..self.shared.dns.clone()
@@ -147,14 +155,17 @@ impl Worker {
             cgroup_parent: &self.shared.cgroups.pod_parent(pod),
             users: &isolation.users,
         };
-        sandbox_config::sandbox_config(pod, attempt, &given)
+        sandbox_config::sandbox_config(pod, attempt, &inputs)
     }
 }
 
 /// Without ids of its own the pod would run as the node's root.
-fn own_users_possible(handler: &str, able: Option<Handler>) -> Result<(), IsolationError> {
-    match able {
-        Some(able) if able.user_namespaces => Ok(()),
+fn check_user_namespaces(
+    handler: &str,
+    features: Option<HandlerFeatures>,
+) -> Result<(), IsolationError> {
+    match features {
+        Some(features) if features.user_namespaces => Ok(()),
         Some(_) => Err(IsolationError::NoUserNamespaces(handler.into())),
         None => Err(IsolationError::UnknownHandler {
             handler: handler.into(),
@@ -168,12 +179,12 @@ mod tests {
 
     #[test]
     fn who_cannot_map_ids_says_so() {
-        let check = |handler, able: Option<bool>, expect: Result<(), &str>| {
-            let able = able.map(|user_namespaces| Handler {
+        let check = |handler, features: Option<bool>, expect: Result<(), &str>| {
+            let features = features.map(|user_namespaces| HandlerFeatures {
                 user_namespaces,
                 ..Default::default()
             });
-            let found = own_users_possible(handler, able).map_err(|e| e.to_string());
+            let found = check_user_namespaces(handler, features).map_err(|e| e.to_string());
             assert_eq!(found, expect.map_err(str::to_string));
         };
         check("", Some(true), Ok(()));

@@ -1,4 +1,4 @@
-//! Questions about a pod's definition that several files ask. Pure.
+//! Accessors of a pod's spec that several modules share. Pure.
 
 use std::borrow::Cow;
 
@@ -126,7 +126,7 @@ pub(crate) fn is_critical(pod: &Pod) -> bool {
 }
 
 /// Whether the pod's users shall not be the node's.
-pub(crate) fn wants_own_users(pod: &Pod) -> bool {
+pub(crate) fn uses_user_namespace(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|s| s.host_users) == Some(false)
 }
 

@@ -1,4 +1,6 @@
 //! A pod's status for the API out of what is observed of it, in the kubelet's words. Pure; the clock is an argument.
+//!
+//! Upstream: `pkg/kubelet/kubelet_pods.go`.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -11,7 +13,7 @@ use k8s_openapi::jiff;
 
 use super::observed::{Container, Observed, State};
 use super::{conditions, ephemeral, mounts, phase, spec};
-use crate::admission::Refusal;
+use crate::admission::Rejection;
 use crate::resources;
 
 /// Exit code of a container that could not be found when its pod ended, as the kubelet reports it.
@@ -26,9 +28,9 @@ pub(crate) struct NodeFacts {
     pub(crate) runtime_name: String,
 }
 
-/// Which of a pod's lists a container is in.
+/// Which of a pod's container lists a container is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ContainerType {
     Init,
     Ordinary,
     Ephemeral,
@@ -48,14 +50,14 @@ pub(crate) fn generate(
         // Its node refused it.
         return previous.clone();
     }
-    let statuses = |list: &[Spec], place: Place| -> Vec<ContainerStatus> {
+    let statuses = |list: &[Spec], container_type: ContainerType| -> Vec<ContainerStatus> {
         list.iter()
-            .map(|c| container_status(pod, c, place, observed, previous, facts))
+            .map(|c| container_status(pod, c, container_type, observed, previous, facts))
             .collect()
     };
-    let init = statuses(spec::init_containers(pod), Place::Init);
-    let ordinary = statuses(spec::containers(pod), Place::Ordinary);
-    let ephemeral = statuses(&ephemeral::containers(pod), Place::Ephemeral);
+    let init = statuses(spec::init_containers(pod), ContainerType::Init);
+    let ordinary = statuses(spec::containers(pod), ContainerType::Ordinary);
+    let ephemeral = statuses(&ephemeral::containers(pod), ContainerType::Ephemeral);
     // The sandbox counts too: whoever sees the final phase may reuse the pod's address and delete its volumes.
     let still_running =
         observed.running().next().is_some() || observed.sandboxes.iter().any(|s| s.ready);
@@ -105,12 +107,12 @@ pub(crate) fn generate(
 }
 
 /// The status of a pod that its node does not take.
-pub(super) fn refused(pod: &Pod, refusal: &Refusal, now: Timestamp) -> PodStatus {
+pub(super) fn rejected(pod: &Pod, rejection: &Rejection, now: Timestamp) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
     PodStatus {
         phase: Some("Failed".into()),
-        reason: Some(refusal.reason.clone()),
-        message: Some(format!("Pod was rejected: {}", refusal.message)),
+        reason: Some(rejection.reason.clone()),
+        message: Some(format!("Pod was rejected: {}", rejection.message)),
         qos_class: Some(resources::qos_class(pod).as_str().to_string()),
         start_time: before.start_time.or(Some(Time(whole_seconds(now)))),
         observed_generation: pod.metadata.generation,
@@ -160,12 +162,12 @@ fn addresses(
 fn old_status<'a>(
     previous: &'a PodStatus,
     name: &str,
-    place: Place,
+    container_type: ContainerType,
 ) -> Option<&'a ContainerStatus> {
-    let list = match place {
-        Place::Init => &previous.init_container_statuses,
-        Place::Ordinary => &previous.container_statuses,
-        Place::Ephemeral => &previous.ephemeral_container_statuses,
+    let list = match container_type {
+        ContainerType::Init => &previous.init_container_statuses,
+        ContainerType::Ordinary => &previous.container_statuses,
+        ContainerType::Ephemeral => &previous.ephemeral_container_statuses,
     };
     list.iter().flatten().find(|s| s.name == name)
 }
@@ -173,34 +175,34 @@ fn old_status<'a>(
 fn container_status(
     pod: &Pod,
     container: &Spec,
-    place: Place,
+    container_type: ContainerType,
     observed: &Observed,
     previous: &PodStatus,
     facts: &NodeFacts,
 ) -> ContainerStatus {
     let name = &container.name;
     let latest = observed.latest(name);
-    let old = old_status(previous, name, place);
+    let old = old_status(previous, name, container_type);
     let (state, last_state) = states(pod, container, observed, old, facts);
     let running = latest.filter(|c| c.state == State::Running && state.running.is_some());
     // What the API said of this very container holds until a probe says otherwise: a restart of the agent changes nothing.
-    let before = |c: &Container, said: fn(&ContainerStatus) -> bool| {
+    let before = |c: &Container, reported: fn(&ContainerStatus) -> bool| {
         let same = |o: &&ContainerStatus| {
             o.container_id
                 .as_deref()
                 .is_some_and(|id| id.ends_with(&c.id))
         };
-        old.filter(same).is_some_and(said)
+        old.filter(same).is_some_and(reported)
     };
     let started = running.is_some_and(|c| {
         let probed = observed.probe(c).startup;
         container.startup_probe.is_none()
             || probed.unwrap_or_else(|| before(c, |o| o.started == Some(true)))
     });
-    let init = place == Place::Init;
+    let init = container_type == ContainerType::Init;
     let ready = match running {
         // Nobody is sent to a container that came to look at the others.
-        _ if place == Place::Ephemeral => false,
+        _ if container_type == ContainerType::Ephemeral => false,
         Some(c) if !init || spec::is_sidecar(container) => {
             let probed = observed.probe(c).readiness;
             started
@@ -222,10 +224,10 @@ fn container_status(
             c.restart_count as i32
         }),
         ready,
-        started: (place != Place::Ephemeral).then_some(started),
+        started: (container_type != ContainerType::Ephemeral).then_some(started),
         state: Some(state),
         last_state: Some(last_state),
-        // What it runs with; a change that it was promised may not be set yet.
+        // What it runs with; a change allocated to it may not be set yet.
         resources: latest.map(|_| {
             let set = running.and(observed.resize.actuated.get(name));
             let promised = container.resources.as_ref();
@@ -239,10 +241,10 @@ fn container_status(
     }
 }
 
-fn volume_mounts(container: &Spec, able: bool) -> Option<Vec<VolumeMountStatus>> {
+fn volume_mounts(container: &Spec, features: bool) -> Option<Vec<VolumeMountStatus>> {
     let mounts = container.volume_mounts.as_ref().filter(|m| !m.is_empty())?;
     let recursive = |m: &VolumeMount| {
-        let recursive = mounts::is_recursive_read_only(m, able).unwrap_or(false);
+        let recursive = mounts::is_recursive_read_only(m, features).unwrap_or(false);
         if recursive { "Enabled" } else { "Disabled" }.to_string()
     };
     let one = |m: &VolumeMount| VolumeMountStatus {

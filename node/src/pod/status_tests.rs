@@ -183,7 +183,7 @@ fn crash_loop_keeps_the_pod_running() {
     );
 }
 
-/// The scheduler gives a failed pod's place to others.
+/// The scheduler gives a failed pod's resources to others.
 #[test]
 fn a_pod_has_not_failed_while_something_of_it_runs() {
     let spec = json!({"containers": [{"name": "a"}, {"name": "b"}]});
@@ -234,11 +234,11 @@ fn a_refused_pod_stays_as_it_is() {
         json!({"spec": {"containers": [{"name": "a"}]}, "status": {"phase": "Pending"}}),
     )
     .expect("a pod");
-    let refusal = Refusal {
+    let rejection = Rejection {
         reason: "OutOfcpu".into(),
         message: "m".into(),
     };
-    let status = refused(&pod, &refusal, Timestamp::UNIX_EPOCH);
+    let status = rejected(&pod, &rejection, Timestamp::UNIX_EPOCH);
     let expect = json!({"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected: m", "qosClass": "BestEffort",
         "startTime": "1970-01-01T00:00:00Z"});
     assert_eq!(serde_json::to_value(&status).expect("json"), expect);

@@ -1,5 +1,7 @@
 //! Writes one pod's status to the API: only what changed, the latest only, again until it is accepted, and again when
 //! somebody else changes it. The node lifecycle controller marks pods not ready, and a restore brings old statuses back.
+//!
+//! Upstream: `pkg/kubelet/status/status_manager.go`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use crate::{api, metrics};
 /// First wait after the API did not take a status.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 /// The longest wait.
-const LAST_RETRY: Duration = Duration::from_secs(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long the watch may take to show a write of our own.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
@@ -32,7 +34,7 @@ pub(crate) struct StatusWriter {
 }
 
 impl StatusWriter {
-    /// A writer for the pod that `seen` shows. `updated` tells of every change of it, also those that are no news to its worker.
+    /// A writer for the pod that `seen` shows. `updated` signals every change of it, also those that are no news to its worker.
     pub(crate) fn start(
         client: kube::Client,
         seen: watch::Receiver<Desired>,
@@ -49,7 +51,7 @@ impl StatusWriter {
             written: first.clone(),
             seen,
             updated,
-            answered: pod.metadata.resource_version.clone(),
+            response_version: pod.metadata.resource_version.clone(),
         };
         StatusWriter {
             latest,
@@ -113,7 +115,7 @@ struct Task {
     seen: watch::Receiver<Desired>,
     updated: Arc<Notify>,
     /// The resourceVersion whose status was last taken from `seen`.
-    answered: Option<String>,
+    response_version: Option<String>,
 }
 
 impl Task {
@@ -135,12 +137,12 @@ impl Task {
                     }
                     Ok(false) => return,
                     Err(error) => {
-                        tracing::debug!(%error,  "cannot write the pod's status");
+                        tracing::debug!(%error,  "failed to write the pod's status");
                         tokio::select! {
                             () = tokio::time::sleep(retry) => {}
                             changed = statuses.changed(), if !closed => closed = changed.is_err(),
                         }
-                        retry = (retry * 2).min(LAST_RETRY);
+                        retry = (retry * 2).min(MAX_RETRY_DELAY);
                         continue;
                     }
                 }
@@ -163,7 +165,7 @@ impl Task {
                 tokio::time::sleep(WATCH_DELAY).await;
             }
             if let Some((version, status)) = self.other_status() {
-                self.answered = version;
+                self.response_version = version;
                 return status;
             }
             self.updated.notified().await;
@@ -174,7 +176,7 @@ impl Task {
     fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
         let pod = self.seen.borrow().pod.clone();
         let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
-        let is_other = *version != self.answered && *status != self.written;
+        let is_other = *version != self.response_version && *status != self.written;
         let has_ended = spec::is_terminal_phase(status.phase.as_deref());
         (is_other && !has_ended).then(|| (version.clone(), status.clone()))
     }

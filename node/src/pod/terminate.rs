@@ -16,10 +16,10 @@ use crate::api;
 
 /// Wait after something could not be cleared away.
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
-/// The longest wait before a pod that does not end is told so again, as the kubelet's.
-const LAST_RETRY: SignedDuration = SignedDuration::from_secs(10);
+/// The longest wait before a failed kill is retried, as the kubelet's.
+const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// The longest wait before volumes are unmounted again. The kubelet's is two minutes; a StatefulSet's next pod waits for this.
-const LAST_CLEAN_UP_RETRY: SignedDuration = SignedDuration::from_secs(32);
+const MAX_CLEANUP_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(32);
 
 /// When to try again to end a pod that the runtime could not stop. Another wish of the API's does not wait for it.
 pub(super) struct KillRetry {
@@ -98,7 +98,7 @@ impl Worker {
                 }
             }
             if let Err(error) = self.delete_object(pod).await {
-                tracing::debug!(%error, "cannot delete the pod's object");
+                tracing::debug!(%error, "failed to delete the pod from the API");
                 return Next::Wait(Some(Timestamp::now() + RETRY));
             }
         }
@@ -133,7 +133,7 @@ impl Worker {
         if !gone {
             self.report(pod, Timestamp::now());
         }
-        self.probes.stop_judging();
+        self.probes.stop_liveness_and_startup();
         let mut errors = self.kill_all(pod, grace, gone).await;
         self.probes.stop();
         let sandboxes: Vec<String> = self
@@ -144,7 +144,7 @@ impl Worker {
             .collect();
         for id in sandboxes {
             if let Err(error) = self.shared.cri.stop_sandbox(&id).await {
-                tracing::warn!(%error, "cannot stop the sandbox");
+                tracing::warn!(%error, "failed to stop the sandbox");
                 let uid = spec::uid(pod);
                 errors.push(failure(
                     "KillPodSandbox",
@@ -173,7 +173,7 @@ impl Worker {
         let recorder = &self.shared.recorder;
         recorder.warning(pod, None, "FailedKillPod", message);
         let delay = self.kill_retry.as_ref().map(|r| r.delay * 2);
-        let delay = delay.unwrap_or(RETRY).min(LAST_RETRY);
+        let delay = delay.unwrap_or(RETRY).min(MAX_RETRY_DELAY);
         self.kill_retry = Some(KillRetry {
             at: Timestamp::now() + delay,
             delay,
@@ -193,7 +193,7 @@ impl Worker {
         Next::Wait(Some(at.unwrap_or(now + RETRY)))
     }
 
-    /// Kills all containers, sooner if the API wants it sooner, and tells meanwhile of those that have ended and of readiness. Says
+    /// Kills all containers, sooner if the API wants it sooner, and meanwhile reports exits and readiness. Says
     /// what the runtime could not stop.
     async fn kill_all(&mut self, pod: &Arc<Pod>, grace: i64, gone: bool) -> Vec<String> {
         let shared = self.shared.clone();
@@ -203,7 +203,7 @@ impl Worker {
             pod_ip: self.pod_ip(pod),
         };
         let running: Vec<Container> = self.observed.running().cloned().collect();
-        let (mut desired, news) = (self.desired.clone(), self.wakers.runtime.clone());
+        let (mut desired, runtime_changed) = (self.desired.clone(), self.wakers.runtime.clone());
         let sooner = async {
             let sooner = |d: &Desired| {
                 (d.gone && !gone) || (d.ending() && spec::grace_period_seconds(&d.pod) < grace)
@@ -218,7 +218,7 @@ impl Worker {
                     biased;
                     () = &mut sooner => break,
                     errors = &mut killing => return errors,
-                    () = news.notified() => {
+                    () = runtime_changed.notified() => {
                         if self.look().await && !gone {
                             self.report(pod, Timestamp::now());
                         }
@@ -250,7 +250,7 @@ impl Worker {
         self.shared.claims.release(uid);
         self.mounted = None;
         self.shared.cgroups.remove_pod(uid);
-        self.shared.weigh_classes();
+        self.shared.update_qos_cgroups();
         let images = self.shared.image_volumes.tear_down(uid).await;
         let cleared = match images {
             Ok(()) => self.shared.volumes.tear_down(uid).await,
@@ -263,8 +263,8 @@ impl Worker {
             }
             Err(error) => {
                 let delay = self.clean_up_retry.map_or(RETRY, |(_, last)| last * 2);
-                let delay = delay.min(LAST_CLEAN_UP_RETRY);
-                tracing::warn!(error, retry_in = ?delay, "cannot clean up the pod's volumes");
+                let delay = delay.min(MAX_CLEANUP_RETRY_DELAY);
+                tracing::warn!(%error, retry_in = ?delay, "failed to clean up the pod's volumes");
                 let at = Timestamp::now() + delay;
                 self.clean_up_retry = Some((at, delay));
                 Err(at)
@@ -298,7 +298,7 @@ impl Worker {
         for sandbox in &self.observed.sandboxes {
             // The runtime refuses while a container starts. The next listing finds what is left.
             if let Err(error) = self.shared.cri.remove_sandbox(&sandbox.id).await {
-                tracing::debug!(%error, "cannot remove a stopped sandbox");
+                tracing::debug!(%error, "failed to remove a stopped sandbox");
             }
         }
         let logs = crate::sandbox_config::log_directory(

@@ -1,7 +1,9 @@
-//! The task of one pod: looks, decides, acts, reports, waits for the next reason to look.
+//! The pod worker: observes, decides, acts, reports the status, and waits for the next trigger.
 //!
-//! All reasons end in the same loop: a new definition, the runtime, probes, a changed ConfigMap, a timer. It must not know how pods
+//! All reasons end in the same loop: a new spec, the runtime, probes, a changed ConfigMap, a timer. It must not know how pods
 //! reach the node.
+//!
+//! Upstream: `pkg/kubelet/pod_workers.go`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use super::sandbox::Isolation;
 use super::status_writer::StatusWriter;
 use super::terminate::KillRetry;
 use super::{spec, status};
-use crate::admission::Refusal;
+use crate::admission::Rejection;
 use crate::metrics;
 use crate::probes::Probes;
 use crate::pull::PullBackoff;
@@ -29,12 +31,12 @@ use crate::self_fence;
 use crate::shared::Shared;
 use crate::volumes::Mounted;
 
-/// Wait after the runtime did not answer.
+/// Wait after the runtime did not respond.
 const RUNTIME_RETRY: SignedDuration = SignedDuration::from_secs(2);
 /// First wait after a volume or sandbox could not be made.
 const FIRST_RETRY: SignedDuration = SignedDuration::from_millis(500);
 /// The longest such wait.
-const LAST_RETRY: SignedDuration = SignedDuration::from_secs(10);
+const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// What the API wants of the pod.
 #[derive(Debug, Clone)]
@@ -91,7 +93,7 @@ pub(crate) struct Worker {
     pub(super) clean_up_retry: Option<(Timestamp, SignedDuration)>,
     /// When resources that could not be set may be tried again.
     pub(super) resize_at: Option<Timestamp>,
-    /// Crash holds already told of, by container.
+    /// Crash holds already reported, by container.
     held: BTreeMap<String, Timestamp>,
     /// When a volume or the sandbox may be tried again, and how long to wait after that.
     pub(super) retry: Option<(Timestamp, SignedDuration)>,
@@ -135,9 +137,9 @@ impl Worker {
     }
 
     /// The node does not take the pod: it has failed before it began.
-    pub(crate) fn refuse(&mut self, refusal: &Refusal) {
+    pub(crate) fn reject(&mut self, rejection: &Rejection) {
         let pod = self.desired.borrow().pod.clone();
-        let status = status::refused(&pod, refusal, Timestamp::now());
+        let status = status::rejected(&pod, rejection, Timestamp::now());
         if let Some(writer) = &self.status {
             writer.write(status.clone());
         }
@@ -187,7 +189,7 @@ impl Worker {
         }
     }
 
-    /// Brings observations up to date; false if the runtime does not answer.
+    /// Brings observations up to date; false if the runtime does not respond.
     pub(super) async fn look(&mut self) -> bool {
         match self.observer.observe().await {
             Ok((sandboxes, containers)) => {
@@ -199,7 +201,7 @@ impl Worker {
                 true
             }
             Err(error) => {
-                tracing::debug!(%error, "the container runtime does not answer");
+                tracing::debug!(%error, "the container runtime does not respond");
                 false
             }
         }
@@ -239,7 +241,7 @@ impl Worker {
         if !self.look().await {
             return Next::Wait(Some(now + RUNTIME_RETRY));
         }
-        let pod = &self.settle(pod);
+        let pod = &self.allocate(pod);
         self.hold_references(pod);
         let end = self.end_of(pod, now);
         if let Some((at, reason, message)) = end
@@ -266,7 +268,7 @@ impl Worker {
             .first()
             .cloned()
             .unwrap_or_default();
-        self.probes.follow(pod, &self.observed.containers, &pod_ip);
+        self.probes.sync(pod, &self.observed.containers, &pod_ip);
         let actions = decide(pod, &self.observed, now);
         let (steps, wake_at) = self.hold_back(pod, actions, now);
         self.forget_waiting();
@@ -294,7 +296,7 @@ impl Worker {
         deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
     }
 
-    /// Takes the steps, unless the pod is told to end meanwhile.
+    /// Takes the steps, unless the pod starts terminating meanwhile.
     async fn act(
         &mut self,
         pod: &Arc<Pod>,
@@ -395,11 +397,11 @@ impl Worker {
             .hold(uid, namespace, &found.claims, &self.wakers.objects);
     }
 
-    /// Notes that a volume or the sandbox failed, and waits longer each time.
+    /// Records that a volume or the sandbox failed, and waits longer each time.
     pub(super) fn failed(&mut self) {
         let delay = self
             .retry
-            .map_or(FIRST_RETRY, |(_, last)| (last * 2).min(LAST_RETRY));
+            .map_or(FIRST_RETRY, |(_, last)| (last * 2).min(MAX_RETRY_DELAY));
         self.retry = Some((Timestamp::now() + delay, delay));
     }
 }

@@ -1,4 +1,6 @@
 //! One check of a container: a command in it, an HTTP GET, a TCP connection or a gRPC health call.
+//!
+//! Upstream: `pkg/probe`.
 
 use std::time::{Duration, Instant};
 
@@ -75,10 +77,10 @@ pub(super) async fn check(
 async fn exec(cri: &Cri, id: &str, command: Vec<String>, limit: Duration) -> Outcome {
     let begun = Instant::now();
     match cri.exec_sync(id, command, limit).await {
-        Ok(answer) if answer.exit_code == 0 => Outcome::Success,
-        Ok(answer) => {
-            let mut output = String::from_utf8_lossy(&answer.stdout).into_owned();
-            output.push_str(&String::from_utf8_lossy(&answer.stderr));
+        Ok(response) if response.exit_code == 0 => Outcome::Success,
+        Ok(response) => {
+            let mut output = String::from_utf8_lossy(&response.stdout).into_owned();
+            output.push_str(&String::from_utf8_lossy(&response.stderr));
             let end = (0..=OUTPUT_LIMIT.min(output.len()))
                 .rev()
                 .find(|i| output.is_char_boundary(*i));
@@ -88,7 +90,7 @@ async fn exec(cri: &Cri, id: &str, command: Vec<String>, limit: Duration) -> Out
         Err(status) if timed_out(&status, begun.elapsed() >= limit) => {
             Outcome::Failure(format!("command timed out after {limit:?}"))
         }
-        Err(status) => Outcome::Unknown(crate::pull::describe(&status)),
+        Err(status) => Outcome::Unknown(crate::cri::describe(&status)),
     }
 }
 
@@ -100,14 +102,14 @@ fn timed_out(status: &tonic::Status, is_late: bool) -> bool {
 
 async fn http(target: &Target, limit: Duration) -> Outcome {
     match target.get_following_redirects(USER_AGENT, limit).await {
-        Ok(answer) if (200..300).contains(&answer.status) => Outcome::Success,
-        Ok(answer) if (300..400).contains(&answer.status) => Outcome::Warning(format!(
+        Ok(response) if (200..300).contains(&response.status) => Outcome::Success,
+        Ok(response) if (300..400).contains(&response.status) => Outcome::Warning(format!(
             "Probe terminated redirects, Response body: {}",
-            answer.body
+            response.body
         )),
-        Ok(answer) => Outcome::Failure(format!(
+        Ok(response) => Outcome::Failure(format!(
             "HTTP probe failed with statuscode: {}",
-            answer.status
+            response.status
         )),
         Err(error) => Outcome::Failure(error.to_string()),
     }

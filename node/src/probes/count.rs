@@ -8,23 +8,23 @@ use parking_lot::Mutex;
 
 use crate::pod::spec;
 
-/// Upper bounds of the classes of [`Times`], in seconds: those that Prometheus' client libraries have.
-pub(crate) const BOUNDS: [f64; 11] = [
+/// Upper bounds of the classes of [`Durations`], in seconds: those that Prometheus' client libraries have.
+pub(crate) const BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
 /// How long probes took.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Times {
+pub(crate) struct Durations {
     /// How many took no longer than each bound.
-    pub(crate) within: [u64; BOUNDS.len()],
+    pub(crate) within: [u64; BUCKETS.len()],
     pub(crate) count: u64,
     pub(crate) sum: Duration,
 }
 
-impl Times {
+impl Durations {
     fn add(&mut self, took: Duration) {
-        let classes = self.within.iter_mut().zip(BOUNDS);
+        let classes = self.within.iter_mut().zip(BUCKETS);
         for (count, _) in classes.filter(|(_, bound)| took.as_secs_f64() <= *bound) {
             *count += 1;
         }
@@ -33,7 +33,7 @@ impl Times {
     }
 
     /// Both together.
-    pub(crate) fn merge(&mut self, other: &Times) {
+    pub(crate) fn merge(&mut self, other: &Durations) {
         let classes = self.within.iter_mut().zip(other.within);
         classes.for_each(|(own, more)| *own += more);
         self.count += other.count;
@@ -53,7 +53,7 @@ pub(crate) struct ProbeCounts {
     pub(crate) successful: u64,
     pub(crate) failed: u64,
     pub(crate) unknown: u64,
-    pub(crate) times: Times,
+    pub(crate) times: Durations,
 }
 
 /// Pod's uid, container, probe.

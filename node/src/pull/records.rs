@@ -1,7 +1,9 @@
-//! Who may use the images that the agent has pulled: pods that show credentials which the registry has taken. Without that a pod could
+//! Image pull records: a pulled image may be used only by pods with credentials that the registry has accepted. Without that a pod could
 //! run another one's private image only because both are on one node.
 //!
 //! An image that nobody pulled through the agent was put here by the node's owner, and is for all.
+//!
+//! Upstream: `pkg/kubelet/images/pullmanager`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,13 +17,13 @@ use crate::cri::Cri;
 use crate::keyring::{Credential, repository};
 
 /// Credentials remembered for one name of an image: more are checked again by the registry.
-const MOST_SHOWN: usize = 100;
+const MAX_PULL_SECRETS: usize = 100;
 /// Wait after the runtime did not respond.
 const RUNTIME_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Credentials that the registry has taken, without the password.
+/// Credentials that the registry has accepted, without the password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Shown {
+struct PullSecret {
     secret: String,
     hash: String,
 }
@@ -30,7 +32,7 @@ struct Shown {
 enum Access {
     /// It was pulled without credentials.
     All,
-    Holders(Vec<Shown>),
+    Holders(Vec<PullSecret>),
 }
 
 /// One image, by the names that pods have for it.
@@ -55,7 +57,7 @@ pub(crate) struct PullRecords {
     state: Mutex<State>,
 }
 
-/// A pull that is under way. Its note is taken back when it is dropped, however the pull ends, as in the kubelet.
+/// A pull in progress. Its intent file is removed on drop, however the pull ends, as in the kubelet.
 pub(super) struct Intent<'a> {
     records: &'a PullRecords,
     image: &'a str,
@@ -67,8 +69,8 @@ impl Intent<'_> {
         let (records, image) = (self.records, self.image);
         let allowed = records.allow(&mut records.state.lock(), image, &found.id, credential);
         if let Err(error) = allowed {
-            tracing::warn!(%error, image, "cannot keep who may use an image");
-            // Without a record only the note keeps others from using the image.
+            tracing::warn!(%error, image, "failed to write image pull record");
+            // Without a record only the intent file keeps others from using the image.
             std::mem::forget(self);
         }
     }
@@ -82,7 +84,7 @@ impl Drop for Intent<'_> {
 }
 
 impl PullRecords {
-    /// Takes up the records of earlier runs of the agent, and asks the runtime what has changed since.
+    /// Loads the records of earlier runs of the agent, and asks the runtime what has changed since.
     pub(crate) async fn open(directory: &Path, cri: &Cri) -> PullRecords {
         let present = cri.list_images().await.ok();
         let present = present.map(|all| all.into_iter().map(|image| image.id).collect());
@@ -132,8 +134,8 @@ impl PullRecords {
         if let Some(found) = found {
             let mut record = state.records.get(&found.id).cloned().unwrap_or_default();
             record.id.clone_from(&found.id);
-            if let Err(error) = self.keep(&mut state, record) {
-                tracing::warn!(%error, image, "cannot keep who may use an image");
+            if let Err(error) = self.store(&mut state, record) {
+                tracing::warn!(%error, image, "failed to write image pull record");
                 return;
             }
         }
@@ -189,7 +191,7 @@ impl PullRecords {
         };
         // The same password in another Secret, or another in the same: both are good from now on.
         if let Err(error) = self.allow(&mut state, image, &found.id, Some(credential)) {
-            tracing::warn!(%error, image, "cannot keep who may use an image");
+            tracing::warn!(%error, image, "failed to write image pull record");
         }
         true
     }
@@ -208,23 +210,23 @@ impl PullRecords {
         match credential {
             None => *access = Access::All,
             Some(credential) => {
-                let shown = Shown {
+                let pull_secret = PullSecret {
                     secret: credential.secret.clone(),
                     hash: credential.hash.clone(),
                 };
                 if let Access::Holders(holders) = access
-                    && !holders.contains(&shown)
-                    && holders.len() < MOST_SHOWN
+                    && !holders.contains(&pull_secret)
+                    && holders.len() < MAX_PULL_SECRETS
                 {
-                    holders.retain(|h| h.secret != shown.secret);
-                    holders.push(shown);
+                    holders.retain(|h| h.secret != pull_secret.secret);
+                    holders.push(pull_secret);
                 }
             }
         }
-        self.keep(state, record)
+        self.store(state, record)
     }
 
-    fn keep(&self, state: &mut State, record: Record) -> std::io::Result<()> {
+    fn store(&self, state: &mut State, record: Record) -> std::io::Result<()> {
         if state.records.get(&record.id) != Some(&record) {
             write(&self.pulled, &record.id, &serde_json::to_vec(&record)?)?;
             state.records.insert(record.id.clone(), record);
@@ -352,7 +354,7 @@ mod tests {
             records.resolve("r/x:1", Some(&image("i")));
         };
         let unwritable = |records: &PullRecords| {
-            std::fs::write(&records.pulling, "").expect("a file in the directory's place");
+            std::fs::write(&records.pulling, "").expect("a file instead of the directory");
             assert!(records.begin("r/x:1").is_err());
         };
         let half_noted = |records: &PullRecords| {

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use k8s_cri::v1::VersionResponse;
 
 use super::Agent;
-use crate::abilities::Abilities;
 use crate::admission::Allowlist;
 use crate::allocation::Allocations;
 use crate::cgroups::Cgroups;
@@ -26,9 +25,10 @@ use crate::pod::status::NodeFacts;
 use crate::pull::PullRecords;
 use crate::resolv::ClusterDns;
 use crate::resources::Amount;
+use crate::runtime_features::RuntimeFeatures;
 use crate::server::{self, Listeners};
 use crate::shared::Shared;
-use crate::tunnel::{self, PodPlaces};
+use crate::tunnel::{self, TunnelTargets};
 use crate::user_ids::UserIds;
 use crate::volumes::{self, ImageVolumes, LocalVolumes, Volumes};
 
@@ -60,13 +60,13 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     };
     let tunnels = (shared.clone(), agent.servers.clone());
     tasks.supervise("tunnels", tunnels, |(shared, servers), stop| {
-        tunnel::keep(shared, servers, stop)
+        tunnel::run(shared, servers, stop)
     });
     tasks.supervise("volumes-task", shared.volumes.clone(), Volumes::run);
-    tasks.supervise("volume-capacity", shared.clone(), volumes::keep_told);
+    tasks.supervise("volume-capacity", shared.clone(), volumes::publish_capacity);
     let pods = Pods::new(shared.clone(), tasks.stop.clone());
     tasks.keep("pod-watch", pods.clone(), Pods::run);
-    tasks.keep("clock-watch", pods.clone(), Pods::follow_clock);
+    tasks.keep("clock-watch", pods.clone(), Pods::watch_clock_steps);
     let events = (shared.cri.clone(), pods.clone());
     tasks.supervise("pleg", events, |(cri, pods), stop| {
         pleg::run(cri, pods, stop)
@@ -76,7 +76,7 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     tracing::info!(
         node = config.node_name,
         port = config.kubelet_port,
-        "the node agent runs"
+        "the node agent is running"
     );
 }
 
@@ -100,7 +100,7 @@ fn serve(agent: &Agent, listeners: Listeners, shared: Arc<Shared>, pods: Arc<Pod
     agent.tasks.tracker.spawn(task);
 }
 
-/// The volumes of pods, with the driver of those that lie on this node.
+/// The volumes of pods, with the driver of local volumes.
 async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentError> {
     let directory = &agent.config.data_dir;
     let local = LocalVolumes::open(&agent.config).await;
@@ -128,7 +128,7 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
         memory: signed(memory_bytes),
     };
     let status = runtime.cri.status(true).await.unwrap_or_default();
-    *agent.abilities.write() = Abilities::of(&status);
+    *agent.runtime_features.write() = RuntimeFeatures::of(&status);
     let name = &version.runtime_name;
     let image_volumes = ImageVolumes::new(volumes.pods_dir(), &runtime.cri, name, &status);
     let cgroups = Cgroups::detect(cgroup_driver(&runtime.cri, &status).await);
@@ -140,8 +140,8 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
         recorder: agent.recorder.clone(),
         own_node: agent.registrar.own.subscribe(),
         node: agent.registrar.seen.clone(),
-        allocatable: given(config, machine, capacity, signed(disk_bytes)),
-        abilities: agent.abilities.clone(),
+        allocatable: allocatable_resources(config, machine, capacity, signed(disk_bytes)),
+        runtime_features: agent.runtime_features.clone(),
         app_armor: has_app_armor(),
         sysctls: Allowlist::new(&machine.kernel, &config.allowed_unsafe_sysctls),
         user_ids: UserIds::new(volumes.pods_dir()),
@@ -173,13 +173,13 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
             ephemeral_storage_bytes: signed(disk_bytes),
         },
         host_ports: agent.host_ports.clone(),
-        pod_places: PodPlaces::default(),
+        pod_places: TunnelTargets::default(),
         self_fence: agent.contact.clone(),
     })
 }
 
 /// What the machine gives to pods, by the names of resources.
-fn given(
+fn allocatable_resources(
     config: &AgentConfig,
     machine: &Machine,
     capacity: Amount,

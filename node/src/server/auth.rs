@@ -1,5 +1,7 @@
-//! Who may ask the agent: identity by client certificate or bearer token, permission by the cluster (SubjectAccessReview on `nodes`),
+//! Authentication and authorization of the agent's API: identity by client certificate or bearer token, permission by the cluster (SubjectAccessReview on `nodes`),
 //! remembered for a while.
+//!
+//! Upstream: `pkg/kubelet/server/auth.go`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,14 +21,14 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{PeerCertificates, limits, refuse};
+use super::{PeerCertificates, error_response, limits};
 
-/// How long a permission holds, as the kubelet's.
-pub(super) const ALLOWED_FOR: Duration = Duration::from_secs(300);
-/// How long a refusal holds, as the kubelet's.
-pub(super) const REFUSED_FOR: Duration = Duration::from_secs(30);
-/// How long a token's review holds, as the kubelet's.
-pub(super) const TOKEN_FOR: Duration = Duration::from_secs(120);
+/// How long an authorization is cached, as the kubelet's.
+pub(super) const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
+/// How long a denial is cached, as the kubelet's.
+pub(super) const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
+/// How long a TokenReview is cached, as the kubelet's.
+pub(super) const TOKEN_REVIEW_TTL: Duration = Duration::from_secs(120);
 /// Decisions that are remembered at a time.
 const CACHE_LIMIT: usize = 1024;
 
@@ -39,19 +41,19 @@ struct User {
     extra: BTreeMap<String, Vec<String>>,
 }
 
-type Decisions<K, V> = Mutex<HashMap<K, (V, Instant)>>;
+type TtlCache<K, V> = Mutex<HashMap<K, (V, Instant)>>;
 
 /// Asks the cluster, and remembers.
 pub(super) struct Access {
     client: kube::Client,
     node: String,
-    tokens: Decisions<String, Option<User>>,
+    tokens: TtlCache<String, Option<User>>,
     reviews: Semaphore,
     /// User, verb and subresource.
-    permissions: Decisions<(User, &'static str, &'static str), bool>,
+    permissions: TtlCache<(User, &'static str, &'static str), bool>,
 }
 
-fn recall<K: std::hash::Hash + Eq, V: Clone>(cache: &Decisions<K, V>, key: &K) -> Option<V> {
+fn cache_get<K: std::hash::Hash + Eq, V: Clone>(cache: &TtlCache<K, V>, key: &K) -> Option<V> {
     let cache = cache.lock();
     cache
         .get(key)
@@ -59,8 +61,8 @@ fn recall<K: std::hash::Hash + Eq, V: Clone>(cache: &Decisions<K, V>, key: &K) -
         .map(|(value, _)| value.clone())
 }
 
-fn remember<K: std::hash::Hash + Eq, V>(
-    cache: &Decisions<K, V>,
+fn cache_put<K: std::hash::Hash + Eq, V>(
+    cache: &TtlCache<K, V>,
     key: K,
     value: V,
     limit: Duration,
@@ -91,8 +93,8 @@ impl Access {
         use sha2::Digest;
         // Tokens are remembered by their hash: the memory holds no secret.
         let key = hex::encode(sha2::Sha256::digest(token));
-        if let Some(known) = recall(&self.tokens, &key) {
-            return Ok(known);
+        if let Some(cached) = cache_get(&self.tokens, &key) {
+            return Ok(cached);
         }
         let review = TokenReview {
             spec: TokenReviewSpec {
@@ -118,7 +120,7 @@ impl Access {
                 groups: u.groups.unwrap_or_default(),
                 extra: u.extra.unwrap_or_default(),
             });
-        remember(&self.tokens, key, user.clone(), TOKEN_FOR);
+        cache_put(&self.tokens, key, user.clone(), TOKEN_REVIEW_TTL);
         Ok(user)
     }
 
@@ -130,15 +132,19 @@ impl Access {
     ) -> Result<bool, kube::Error> {
         for subresource in subresources {
             let key = (user.clone(), verb, *subresource);
-            let allowed = match recall(&self.permissions, &key) {
-                Some(known) => known,
+            let allowed = match cache_get(&self.permissions, &key) {
+                Some(cached) => cached,
                 None => {
                     let allowed = self.review(user, verb, subresource).await?;
-                    remember(
+                    cache_put(
                         &self.permissions,
                         key,
                         allowed,
-                        if allowed { ALLOWED_FOR } else { REFUSED_FOR },
+                        if allowed {
+                            AUTHORIZED_TTL
+                        } else {
+                            UNAUTHORIZED_TTL
+                        },
                     );
                     allowed
                 }
@@ -176,8 +182,8 @@ impl Access {
             ..Default::default()
         };
         let api: Api<SubjectAccessReview> = Api::all(self.client.clone());
-        let answer = api.create(&PostParams::default(), &review).await?;
-        Ok(answer.status.is_some_and(|s| s.allowed))
+        let response = api.create(&PostParams::default(), &review).await?;
+        Ok(response.status.is_some_and(|s| s.allowed))
     }
 }
 
@@ -260,10 +266,10 @@ pub(super) async fn require(
     };
     let user = match user {
         Ok(Some(user)) => user,
-        Ok(None) => return refuse(StatusCode::UNAUTHORIZED, "Unauthorized"),
+        Ok(None) => return error_response(StatusCode::UNAUTHORIZED, "Unauthorized"),
         Err(error) => {
-            tracing::warn!(%error, "cannot review a token");
-            return refuse(StatusCode::UNAUTHORIZED, "Unauthorized");
+            tracing::warn!(%error, "failed to review a token");
+            return error_response(StatusCode::UNAUTHORIZED, "Unauthorized");
         }
     };
     let (verb, needed) = (verb(request.method()), subresources(request.uri().path()));
@@ -271,7 +277,7 @@ pub(super) async fn require(
         Ok(true) => next.run(request).await,
         Ok(false) => {
             let attributes = needed.join(" ");
-            refuse(
+            error_response(
                 StatusCode::FORBIDDEN,
                 format!(
                     "Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{attributes}])\n",
@@ -286,7 +292,7 @@ pub(super) async fn require(
                 needed.join(" ")
             );
             tracing::warn!(%error, "{message}");
-            refuse(StatusCode::INTERNAL_SERVER_ERROR, message)
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, message)
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) const RESIZE: u8 = 4;
 pub(super) struct Protocol {
     pub(super) name: &'static str,
     is_base64: bool,
-    /// Whether the error channel tells the command's end as a Status. Before, it told failures in words.
+    /// Whether the error channel carries the exit as a Status. Older versions carry failures as text.
     tells_status: bool,
     /// Whether a client can end one stream alone.
     pub(super) closes: bool,
@@ -49,7 +49,7 @@ const fn protocol(
     }
 }
 
-/// The part of a Status that older clients are told.
+/// The part of a Status that older clients get.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Outcome {
@@ -76,7 +76,7 @@ impl Protocol {
         Message::Binary(message.into())
     }
 
-    /// The message about a command's end, which the runtime tells as a Status.
+    /// The message about a command's end, which the runtime sends as a Status.
     pub(super) fn outcome(&self, status: &[u8]) -> Option<Message> {
         if self.tells_status {
             return Some(self.message(ERROR, status));

@@ -1,4 +1,6 @@
 //! `/configz`: how this node is set up, in the words of the kubelet's configuration file. Keys that mean nothing here are left out.
+//!
+//! Upstream: `staging/src/k8s.io/component-base/configz`.
 
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use crate::cgroups::Driver;
 use crate::config::{AgentConfig, Pem};
 use crate::{cri, log_rotation, node};
 
-/// Answers `GET /configz`.
+/// Handles `GET /configz`.
 pub(super) async fn handle(State(context): State<Context>) -> Json<Value> {
     let shared = &context.shared;
     let node = shared.own_node.borrow().clone();
@@ -27,7 +29,7 @@ fn time(duration: Duration) -> String {
 }
 
 fn describe(config: &AgentConfig, driver: Driver, pod_cidr: Option<&str>) -> Value {
-    let mut shown = reached(config);
+    let mut shown = endpoints(config);
     for (key, value) in pods(config, driver) {
         shown[key] = value;
     }
@@ -51,7 +53,7 @@ fn describe(config: &AgentConfig, driver: Driver, pod_cidr: Option<&str>) -> Val
 }
 
 /// Where the node is asked, and by whom.
-fn reached(config: &AgentConfig) -> Value {
+fn endpoints(config: &AgentConfig) -> Value {
     let any = match config.node_ip.is_ipv6() {
         true => "::",
         false => "0.0.0.0",

@@ -18,19 +18,19 @@ use super::closing::close;
 use super::limits::MAX_MESSAGE_BYTES;
 use super::spdy::{self, Encoder, Frame, StreamId};
 use super::streams::{self, read_frame};
-use super::{Context, refuse, tunnel};
+use super::{Context, error_response, tunnel};
 
 /// What the runtime is spoken to in.
 const RUNTIME_PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// The runtime's pings that wait for an answer.
-const PINGS_LIMIT: usize = 4;
+/// The runtime's pings that wait for a pong.
+const MAX_PENDING_PINGS: usize = 4;
 /// v5: the channel in the next byte has ended.
 const CLOSE: u8 = 255;
 
 /// Which streams a client asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct StreamOptions {
     command: Vec<String>,
     stdin: bool,
     stdout: bool,
@@ -38,24 +38,24 @@ pub(super) struct Wanted {
     tty: bool,
 }
 
-impl Wanted {
+impl StreamOptions {
     /// Reads `command=a&command=b&input=1&output=1&error=1&tty=1`, in the kubelet's names or the API's.
-    fn parse(query: &str) -> Wanted {
-        let mut wanted = Wanted::default();
+    fn parse(query: &str) -> StreamOptions {
+        let mut options = StreamOptions::default();
         for (name, value) in form(query) {
             let on = matches!(value.as_str(), "1" | "true");
             match name.as_str() {
-                "command" => wanted.command.push(value),
-                "input" | "stdin" => wanted.stdin |= on,
-                "output" | "stdout" => wanted.stdout |= on,
-                "error" | "stderr" => wanted.stderr |= on,
-                "tty" => wanted.tty |= on,
+                "command" => options.command.push(value),
+                "input" | "stdin" => options.stdin |= on,
+                "output" | "stdout" => options.stdout |= on,
+                "error" | "stderr" => options.stderr |= on,
+                "tty" => options.tty |= on,
                 _ => {}
             }
         }
         // A terminal has one output.
-        wanted.stderr &= !wanted.tty;
-        wanted
+        options.stderr &= !options.tty;
+        options
     }
 
     fn any(&self) -> bool {
@@ -99,15 +99,15 @@ pub(super) fn form(query: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Answers `/exec/NAMESPACE/POD/CONTAINER`.
+/// Handles `/exec/NAMESPACE/POD/CONTAINER`.
 pub(super) async fn exec(
     State(context): State<Context>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
     request: Request,
 ) -> Response {
-    let wanted = Wanted::parse(request.uri().query().unwrap_or_default());
-    if !wanted.any() {
-        return refuse(
+    let options = StreamOptions::parse(request.uri().query().unwrap_or_default());
+    if !options.any() {
+        return error_response(
             StatusCode::BAD_REQUEST,
             "you must specify at least 1 of stdin, stdout, stderr",
         );
@@ -121,17 +121,17 @@ pub(super) async fn exec(
     };
     let exec = cri::ExecRequest {
         container_id: id,
-        cmd: wanted.command.clone(),
-        tty: wanted.tty,
-        stdin: wanted.stdin,
-        stdout: wanted.stdout,
-        stderr: wanted.stderr,
+        cmd: options.command.clone(),
+        tty: options.tty,
+        stdin: options.stdin,
+        stdout: options.stdout,
+        stderr: options.stderr,
     };
     let url = context.shared.cri.exec_url(exec).await;
-    stream(&context, url, wanted, request).await
+    stream(&context, url, options, request).await
 }
 
-/// Answers `/exec/NAMESPACE/POD/UID/CONTAINER`.
+/// Handles `/exec/NAMESPACE/POD/UID/CONTAINER`.
 pub(super) async fn exec_with_uid(
     state: State<Context>,
     Path((namespace, pod, _, container)): Path<(String, String, String, String)>,
@@ -140,15 +140,15 @@ pub(super) async fn exec_with_uid(
     exec(state, Path((namespace, pod, container)), request).await
 }
 
-/// Answers `/attach/NAMESPACE/POD/CONTAINER`.
+/// Handles `/attach/NAMESPACE/POD/CONTAINER`.
 pub(super) async fn attach(
     State(context): State<Context>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
     request: Request,
 ) -> Response {
-    let wanted = Wanted::parse(request.uri().query().unwrap_or_default());
-    if !wanted.any() {
-        return refuse(
+    let options = StreamOptions::parse(request.uri().query().unwrap_or_default());
+    if !options.any() {
+        return error_response(
             StatusCode::BAD_REQUEST,
             "you must specify at least 1 of stdin, stdout, stderr",
         );
@@ -162,36 +162,36 @@ pub(super) async fn attach(
     };
     let attach = cri::AttachRequest {
         container_id: id,
-        tty: wanted.tty,
-        stdin: wanted.stdin,
-        stdout: wanted.stdout,
-        stderr: wanted.stderr,
+        tty: options.tty,
+        stdin: options.stdin,
+        stdout: options.stdout,
+        stderr: options.stderr,
     };
     let url = context.shared.cri.attach_url(attach).await;
-    stream(&context, url, wanted, request).await
+    stream(&context, url, options, request).await
 }
 
 async fn stream(
     context: &Context,
     url: Result<String, tonic::Status>,
-    wanted: Wanted,
+    options: StreamOptions,
     request: Request,
 ) -> Response {
-    let place = match context.limits.session() {
-        Ok(place) => place,
+    let permit = match context.limits.session() {
+        Ok(permit) => permit,
         Err(response) => return *response,
     };
     let url = match url {
         Ok(url) => url,
         Err(status) => {
-            return refuse(
+            return error_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 status.message().to_string(),
             );
         }
     };
     if tunnel::is_spdy(&request) {
-        return tunnel::raw(&url, request, place).await;
+        return tunnel::raw(&url, request, permit).await;
     }
     let (mut parts, _) = request.into_parts();
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
@@ -199,7 +199,7 @@ async fn stream(
             .protocols(PROTOCOLS.iter().map(|protocol| protocol.name))
             .max_frame_size(MAX_MESSAGE_BYTES)
             .max_message_size(MAX_MESSAGE_BYTES),
-        Err(_) => return refuse(StatusCode::BAD_REQUEST, "Upgrade request required"),
+        Err(_) => return error_response(StatusCode::BAD_REQUEST, "Upgrade request required"),
     };
     let selected = upgrade.selected_protocol().and_then(|p| p.to_str().ok());
     // Who offers protocols and none that is spoken would not understand the others.
@@ -207,17 +207,17 @@ async fn stream(
     let Some(protocol) = Protocol::named(selected).filter(|_| !offers_others) else {
         let known = PROTOCOLS.map(|protocol| protocol.name).join(", ");
         let message = format!("requested protocol(s) are not supported; supports {known}");
-        return refuse(StatusCode::BAD_REQUEST, message);
+        return error_response(StatusCode::BAD_REQUEST, message);
     };
-    let session = match Session::open(&url, &wanted).await {
+    let session = match Session::open(&url, &options).await {
         Ok(session) => session,
-        Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        Err(error) => return error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
     upgrade.on_upgrade(move |socket| async move {
         if let Err(error) = session.run(socket, protocol).await {
-            tracing::debug!(%error, "a command's streams ended");
+            tracing::debug!(%error, "an exec or attach session ended with an error");
         }
-        drop(place);
+        drop(permit);
     })
 }
 
@@ -230,15 +230,15 @@ struct Session {
 }
 
 impl Session {
-    async fn open(url: &str, wanted: &Wanted) -> std::io::Result<Session> {
+    async fn open(url: &str, options: &StreamOptions) -> std::io::Result<Session> {
         let upgraded = streams::upgrade(url, &[RUNTIME_PROTOCOL.to_string()]).await?;
         let (reader, mut writer) = upgraded.stream.into_split();
         let all = [
             ("error", ERROR, true),
-            ("stdin", STDIN, wanted.stdin),
-            ("stdout", STDOUT, wanted.stdout),
-            ("stderr", STDERR, wanted.stderr),
-            ("resize", RESIZE, wanted.tty),
+            ("stdin", STDIN, options.stdin),
+            ("stdout", STDOUT, options.stdout),
+            ("stderr", STDERR, options.stderr),
+            ("resize", RESIZE, options.tty),
         ];
         let mut encoder = Encoder::default();
         let mut streams = Vec::new();
@@ -262,7 +262,7 @@ impl Session {
             protocol,
         };
         let (mut client, mut messages) = socket.split();
-        let (pings, pinged) = mpsc::channel(PINGS_LIMIT);
+        let (pings, pinged) = mpsc::channel(MAX_PENDING_PINGS);
         let result = tokio::select! {
             result = relay.to_runtime(&mut messages, self.writer, pinged) => result,
             result = relay.to_client(self.reader, &mut client, pings) => result,
@@ -313,13 +313,15 @@ impl Relay {
         client: &mut Client,
         pings: mpsc::Sender<Vec<u8>>,
     ) -> std::io::Result<()> {
-        self.greet(client).await.map_err(std::io::Error::other)?;
+        self.signal_ready(client)
+            .await
+            .map_err(std::io::Error::other)?;
         // The command's end, as a Status, gathered until it is whole.
         let mut status = Vec::new();
         loop {
             let sent = match read_frame(&mut reader).await {
                 Ok(Frame::Ping { payload }) => {
-                    // Who has not read so many answers needs no further one.
+                    // A peer with so many unread pongs needs no further one.
                     let _ = pings.try_send(payload);
                     Ok(())
                 }
@@ -333,8 +335,8 @@ impl Relay {
                 }
                 Ok(Frame::Reset { .. } | Frame::Other) => Ok(()),
                 Ok(Frame::GoAway) | Err(_) => {
-                    let told = self.send_status(&mut status, client).await;
-                    return told.map_err(std::io::Error::other);
+                    let reported = self.send_status(&mut status, client).await;
+                    return reported.map_err(std::io::Error::other);
                 }
             };
             sent.map_err(std::io::Error::other)?;
@@ -342,7 +344,7 @@ impl Relay {
     }
 
     /// Tells the client that the streams are open: by no bytes on the first channel that it reads.
-    async fn greet(&self, client: &mut Client) -> Result<(), axum::Error> {
+    async fn signal_ready(&self, client: &mut Client) -> Result<(), axum::Error> {
         let mut outputs = [STDOUT, STDERR].into_iter();
         let first = outputs.find(|channel| self.stream(*channel).is_some());
         let greeting = self.protocol.message(first.unwrap_or(ERROR), &[]);
@@ -417,7 +419,7 @@ impl Relay {
         client.send(self.protocol.message(channel, &payload)).await
     }
 
-    /// The command's end is told once.
+    /// The exit status is sent once.
     async fn send_status(
         &self,
         status: &mut Vec<u8>,
@@ -439,11 +441,11 @@ mod tests {
 
     #[test]
     fn queries() {
-        let wanted = Wanted::parse(
+        let options = StreamOptions::parse(
             "command=sh&command=-c&command=echo+%22a%20b%22&input=1&output=1&error=1&tty=1",
         );
-        assert_eq!(wanted.command, ["sh", "-c", "echo \"a b\""]);
-        assert!(wanted.stdin && wanted.stdout && wanted.tty && !wanted.stderr);
-        assert!(!Wanted::parse("command=a").any());
+        assert_eq!(options.command, ["sh", "-c", "echo \"a b\""]);
+        assert!(options.stdin && options.stdout && options.tty && !options.stderr);
+        assert!(!StreamOptions::parse("command=a").any());
     }
 }

@@ -7,11 +7,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::refuse;
+use super::error_response;
 
 /// The longest message of a WebSocket client, in bytes: some send a whole file as one.
 pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// The most streams of exec, attach and port-forward at a time.
+/// The most exec, attach and port-forward sessions at a time.
 const MAX_SESSIONS: usize = 1000;
 /// The most commands of `/run` at a time: their whole output is held in memory.
 const MAX_RUNS: usize = 8;
@@ -34,31 +34,31 @@ impl Default for Limits {
 }
 
 fn take(
-    places: &Arc<Semaphore>,
+    semaphore: &Arc<Semaphore>,
     all: usize,
     what: &str,
 ) -> Result<OwnedSemaphorePermit, Box<Response>> {
-    places.clone().try_acquire_owned().map_err(|_| {
+    semaphore.clone().try_acquire_owned().map_err(|_| {
         let message =
-            format!("this node carries {all} {what} already: end one, or try again later");
-        Box::new(refuse(StatusCode::TOO_MANY_REQUESTS, message))
+            format!("this node is at its limit of {all} {what}: close one, or try again later");
+        Box::new(error_response(StatusCode::TOO_MANY_REQUESTS, message))
     })
 }
 
 impl Limits {
-    /// A place for the streams of a command or port, held until they end.
+    /// A permit for the streams of a command or port, held until they end.
     pub(super) fn session(&self) -> Result<OwnedSemaphorePermit, Box<Response>> {
-        let what = "streams of exec, attach and port-forward";
+        let what = "exec, attach and port-forward sessions";
         take(&self.sessions, MAX_SESSIONS, what)
     }
 
-    /// A place for a command whose output is gathered.
+    /// A permit for a command whose output is gathered.
     pub(super) fn run(&self) -> Result<OwnedSemaphorePermit, Box<Response>> {
         take(&self.runs, MAX_RUNS, "commands of /run")
     }
 }
 
-/// Places for questions about tokens.
+/// Permits for TokenReviews.
 pub(super) fn token_reviews() -> Semaphore {
     Semaphore::new(MAX_TOKEN_REVIEWS)
 }
@@ -70,7 +70,9 @@ mod tests {
     #[test]
     fn a_full_node_says_so() {
         let limits = Limits::default();
-        let taken: Vec<_> = (0..MAX_RUNS).map(|_| limits.run().expect("room")).collect();
+        let taken: Vec<_> = (0..MAX_RUNS)
+            .map(|_| limits.run().expect("a permit"))
+            .collect();
         let refused = limits.run().expect_err("full");
         assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
         drop(taken);

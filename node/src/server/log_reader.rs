@@ -1,4 +1,6 @@
 //! Streams a container's log file: from where was asked, following the file through rotation until the container ends.
+//!
+//! Upstream: `staging/src/k8s.io/cri-client/pkg/logs`.
 
 use std::io::SeekFrom;
 use std::path::{Path, PathBuf};
@@ -86,7 +88,7 @@ impl Reader {
         } else {
             None
         };
-        let mut runtime_news = pods.runtime_news();
+        let mut runtime_changes = pods.runtime_changes();
         let mut file = File::open(&self.path).await?;
         let length = file.metadata().await?.len();
         let start = self.start(&mut file, length).await?;
@@ -107,7 +109,7 @@ impl Reader {
                 continue;
             }
             if ask {
-                runtime_news.mark_unchanged();
+                runtime_changes.mark_unchanged();
                 if !is_running(cri, id).await {
                     self.drain(&mut file).await?;
                     return Ok(());
@@ -115,7 +117,7 @@ impl Reader {
             }
             ask = tokio::select! {
                 changes = watch.changes() => changes.map(|_| false)?,
-                _ = runtime_news.changed() => true,
+                _ = runtime_changes.changed() => true,
             };
         }
     }
@@ -227,7 +229,7 @@ impl Format {
     fn format(&mut self, lines: &[u8]) -> (Vec<u8>, bool) {
         let mut out = Vec::with_capacity(lines.len());
         for line in lines.split(|b| *b == b'\n').filter(|l| !l.is_empty()) {
-            let Some(entry) = parse(line).filter(|e| self.wanted(e)) else {
+            let Some(entry) = parse(line).filter(|e| self.is_selected(e)) else {
                 continue;
             };
             if self.options.timestamps && !self.continued {
@@ -249,7 +251,7 @@ impl Format {
         (out, more)
     }
 
-    fn wanted(&self, entry: &Entry<'_>) -> bool {
+    fn is_selected(&self, entry: &Entry<'_>) -> bool {
         let stream = self
             .options
             .stream

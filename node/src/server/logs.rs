@@ -12,7 +12,7 @@ use k8s_openapi::jiff;
 use serde::Deserialize;
 
 use super::log_reader::{self, Options};
-use super::{Context, refuse};
+use super::{Context, error_response};
 use crate::pod::spec;
 
 /// The query of `/containerLogs`, as the API server sends it.
@@ -102,14 +102,14 @@ impl LogQuery {
     }
 }
 
-/// Answers `GET /containerLogs/NAMESPACE/POD/CONTAINER`.
+/// Handles `GET /containerLogs/NAMESPACE/POD/CONTAINER`.
 pub(super) async fn handle(
     State(context): State<Context>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
     Query(query): Query<LogQuery>,
 ) -> Response {
     let Some(found) = context.pods.find(&namespace, &pod) else {
-        return refuse(
+        return error_response(
             StatusCode::NOT_FOUND,
             format!("pod \"{pod}\" does not exist\n"),
         );
@@ -118,21 +118,21 @@ pub(super) async fn handle(
         Ok(options) => options,
         Err(error) => {
             let message = error.to_string();
-            return refuse(
+            return error_response(
                 StatusCode::BAD_REQUEST,
                 format!("{{\"message\": {message:?}}}"),
             );
         }
     };
     if spec::any_container(&found, &container).is_none() {
-        return refuse(
+        return error_response(
             StatusCode::NOT_FOUND,
             format!("container \"{container}\" not found in pod \"{pod}\"\n"),
         );
     }
     let id = match container_id(&found, &container, flag(&query.previous)) {
         Ok(id) => id,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, error.to_string()),
+        Err(error) => return error_response(StatusCode::BAD_REQUEST, error.to_string()),
     };
     let status = match context.shared.cri.container_status(&id).await {
         Ok(Some(status)) => status,
@@ -141,10 +141,10 @@ pub(super) async fn handle(
                 "unable to retrieve container logs for {}://{id}",
                 context.shared.facts.runtime_name
             );
-            return refuse(StatusCode::OK, message);
+            return error_response(StatusCode::OK, message);
         }
         Err(status) => {
-            return refuse(
+            return error_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 status.message().to_string(),
             );

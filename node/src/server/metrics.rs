@@ -1,4 +1,6 @@
 //! Everything below `/metrics`, in Prometheus' text form with the kubelet's own names.
+//!
+//! Upstream: `pkg/kubelet/metrics/collectors`.
 
 mod cadvisor;
 mod claims;
@@ -12,41 +14,41 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use super::stats::Usage;
-use super::{Context, refuse};
+use super::{Context, error_response};
 use crate::node::Machine;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-fn answer(page: Result<String, tonic::Status>) -> Response {
+fn respond(page: Result<String, tonic::Status>) -> Response {
     match page {
         Ok(page) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], page).into_response(),
         Err(status) => {
             let message = status.message().to_string();
-            refuse(StatusCode::INTERNAL_SERVER_ERROR, message)
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, message)
         }
     }
 }
 
-/// Answers `GET /metrics/resource`, what metrics-server reads.
+/// Handles `GET /metrics/resource`, what metrics-server reads.
 pub(super) async fn resource(State(context): State<Context>) -> Response {
     let usage = Usage::read(&context, false).await;
-    answer(usage.map(|usage| resource::page(&usage)))
+    respond(usage.map(|usage| resource::page(&usage)))
 }
 
-/// Answers `GET /metrics/cadvisor`, what dashboards read.
+/// Handles `GET /metrics/cadvisor`, what dashboards read.
 pub(super) async fn cadvisor(State(context): State<Context>) -> Response {
     let usage = Usage::read(&context, false).await;
     let data_dir = &context.shared.config.data_dir;
     let machine = Machine::read(data_dir);
-    answer(usage.map(|usage| cadvisor::page(&usage, &machine, data_dir)))
+    respond(usage.map(|usage| cadvisor::page(&usage, &machine, data_dir)))
 }
 
-/// Answers `GET /metrics/probes`.
+/// Handles `GET /metrics/probes`.
 pub(super) async fn probes() -> Response {
-    answer(Ok(probes::page()))
+    respond(Ok(probes::page()))
 }
 
-/// Answers `GET /metrics`.
+/// Handles `GET /metrics`.
 pub(super) async fn metrics(State(context): State<Context>) -> Response {
-    answer(own::page(&context).await)
+    respond(own::page(&context).await)
 }

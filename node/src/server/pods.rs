@@ -5,25 +5,25 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::{Context, refuse, stats};
+use super::{Context, error_response, stats};
 
 fn list(items: Value) -> Response {
     let list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items});
     axum::Json(list).into_response()
 }
 
-/// Answers `GET /pods`.
-pub(super) async fn wanted(State(context): State<Context>) -> Response {
+/// Handles `GET /pods`.
+pub(super) async fn desired(State(context): State<Context>) -> Response {
     list(json!(context.pods.list()))
 }
 
-/// Answers `GET /runningpods/`.
+/// Handles `GET /runningpods/`.
 pub(super) async fn running(State(context): State<Context>) -> Response {
     let pods = match stats::running(&context).await {
         Ok(pods) => pods,
         Err(status) => {
             let message = status.message().to_owned();
-            return refuse(StatusCode::INTERNAL_SERVER_ERROR, message);
+            return error_response(StatusCode::INTERNAL_SERVER_ERROR, message);
         }
     };
     let pod = |pod: &stats::Pod| {

@@ -1,4 +1,6 @@
 //! Every route of the agent's API, one row each, and the guard before them all.
+//!
+//! Upstream: `pkg/kubelet/server/server.go`.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -12,17 +14,19 @@ use axum::routing::{MethodRouter, get, post};
 use futures::FutureExt;
 
 use super::auth::{self, Access};
-use super::{Context, configz, exec, logs, metrics, pods, refuse, run, stats, tunnel, volumes};
+use super::{
+    Context, configz, error_response, exec, logs, metrics, pods, run, stats, tunnel, volumes,
+};
 
-/// A path and what answers there.
+/// A path and its handler.
 pub(super) type Route<S> = (&'static str, MethodRouter<S>);
 
-/// What only tells. It is open to everybody on the read-only port.
+/// The routes that only read. They are open to everybody on the read-only port.
 pub(super) fn readable() -> Vec<Route<Context>> {
     vec![
         ("/healthz", get(healthz)),
-        ("/pods", get(pods::wanted)),
-        ("/pods/", get(pods::wanted)),
+        ("/pods", get(pods::desired)),
+        ("/pods/", get(pods::desired)),
         ("/stats/summary", get(stats::summary)),
         ("/metrics", get(metrics::metrics)),
         ("/metrics/resource", get(metrics::resource)),
@@ -35,7 +39,7 @@ async fn healthz(State(context): State<Context>, uri: Uri) -> (StatusCode, Strin
     crate::healthz::respond(&context.shared.config.health, &uri)
 }
 
-/// What reaches into pods, or tells more than everybody may know.
+/// The routes that reach into pods or expose sensitive data.
 fn guarded_only() -> Vec<Route<Context>> {
     vec![
         ("/configz", get(configz::handle)),
@@ -94,14 +98,14 @@ where
         .fallback(|uri: Uri| async move {
             let begins = |prefix: &&str| uri.path().starts_with(*prefix);
             match DISABLED.iter().any(begins) {
-                true => refuse(
+                true => error_response(
                     StatusCode::METHOD_NOT_ALLOWED,
                     "Debug endpoints are disabled.\n",
                 ),
-                false => refuse(StatusCode::NOT_FOUND, "404 page not found\n"),
+                false => error_response(StatusCode::NOT_FOUND, "404 page not found\n"),
             }
         })
-        .layer(from_fn(contain))
+        .layer(from_fn(catch_panic))
 }
 
 /// The routes of cAdvisor's port.
@@ -122,18 +126,18 @@ where
     let router = routes.into_iter().fold(Router::new(), add);
     router
         .layer(from_fn_with_state(access, auth::require))
-        .layer(from_fn(contain))
+        .layer(from_fn(catch_panic))
 }
 
-async fn contain(request: Request, next: Next) -> Response {
+async fn catch_panic(request: Request, next: Next) -> Response {
     let path = request.uri().path().to_string();
     match AssertUnwindSafe(next.run(request)).catch_unwind().await {
         Ok(response) => response,
         Err(_) => {
-            tracing::error!(path, "a request of the agent's API panicked");
-            refuse(
+            tracing::error!(path, "a handler of the kubelet API panicked");
+            error_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
-                "the node agent failed at this request; its log says more",
+                "internal error in the node agent; see its log",
             )
         }
     }

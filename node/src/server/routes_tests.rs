@@ -1,5 +1,5 @@
 //! Every route of the agent's API, every method, and accounts that have one verb on one subresource of `nodes`: each reaches what a
-//! kubelet lets it reach. The cluster behind is a table of rights.
+//! kubelet lets it reach. The cluster behind is a table of permissions.
 
 use std::convert::Infallible;
 
@@ -99,7 +99,7 @@ async fn ask(
         let value = format!("Bearer {token}").parse().expect("a header");
         request.headers_mut().insert(header::AUTHORIZATION, value);
     }
-    let response = router.clone().oneshot(request).await.expect("an answer");
+    let response = router.clone().oneshot(request).await.expect("a response");
     let reached = response.headers().contains_key("reached");
     (response.status(), reached)
 }
@@ -114,9 +114,9 @@ async fn each_account_reaches_what_it_may_and_nothing_else() {
         let path = template.replace(['{', '}'], "");
         for (method, verb) in &METHODS {
             for token in [None, Some("stranger")] {
-                let answer = ask(&router, method, &path, token).await;
+                let outcome = ask(&router, method, &path, token).await;
                 assert_eq!(
-                    answer,
+                    outcome,
                     (StatusCode::UNAUTHORIZED, false),
                     "{method} {path} {token:?}"
                 );
@@ -124,21 +124,21 @@ async fn each_account_reaches_what_it_may_and_nothing_else() {
             for (has, subresource) in VERBS.iter().flat_map(|v| SUBRESOURCES.map(|s| (*v, s))) {
                 let may = (has == "*" || has == *verb) && opened_by(&path).contains(&subresource);
                 let account = format!("{has}.{subresource}");
-                let answer = ask(&router, method, &path, Some(&account)).await;
+                let outcome = ask(&router, method, &path, Some(&account)).await;
                 let expect = match (may, *template) {
                     (false, _) => (StatusCode::FORBIDDEN, false),
                     (true, "/unknown") => (StatusCode::NOT_FOUND, false),
                     (true, _) => (StatusCode::OK, true),
                 };
-                assert_eq!(answer, expect, "{method} {path} as {account}");
+                assert_eq!(outcome, expect, "{method} {path} as {account}");
             }
         }
     }
 }
 
-/// The port that asks nobody who they are tells, and lets nobody into pods; nor does a right change that.
+/// The unauthenticated port serves reads and lets nobody into pods, whatever their permissions.
 #[tokio::test]
-async fn the_read_only_port_only_tells() {
+async fn the_read_only_port_only_reads() {
     let reached = || any(|| async { [("reached", "yes")] });
     let open: Vec<&str> = readable().into_iter().map(|(path, _)| path).collect();
     let stubs = open.iter().map(|path| (*path, reached())).collect();
@@ -154,11 +154,11 @@ async fn the_read_only_port_only_tells() {
             _ => (StatusCode::METHOD_NOT_ALLOWED, false),
         };
         for token in [None, Some("*.proxy")] {
-            let answer = ask(&router, &Method::GET, &path, token).await;
-            assert_eq!(answer, expect, "{path} {token:?}");
+            let outcome = ask(&router, &Method::GET, &path, token).await;
+            assert_eq!(outcome, expect, "{path} {token:?}");
         }
     }
-    let told = [
+    let exposed = [
         "/healthz",
         "/pods",
         "/pods/",
@@ -169,7 +169,7 @@ async fn the_read_only_port_only_tells() {
         "/metrics/probes",
     ];
     assert_eq!(
-        open, told,
+        open, exposed,
         "say here what everybody may read on a port without accounts"
     );
 }

@@ -1,4 +1,4 @@
-//! `/run`: a command run to its end, its output as the answer.
+//! `/run`: a command run to its end, its output as the response.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::{Context, refuse};
+use super::{Context, error_response};
 
 /// How long such a command may take.
-const LIMIT: Duration = Duration::from_secs(600);
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Answers `POST /run/NAMESPACE/POD/CONTAINER?cmd=…`.
+/// Handles `POST /run/NAMESPACE/POD/CONTAINER?cmd=…`.
 pub(super) async fn handle(
     State(context): State<Context>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
@@ -31,24 +31,29 @@ pub(super) async fn handle(
         Err(response) => return *response,
     };
     let _place = match context.limits.run() {
-        Ok(place) => place,
+        Ok(permit) => permit,
         Err(response) => return *response,
     };
-    match context.shared.cri.exec_sync(&id, command, LIMIT).await {
-        Ok(answer) => {
-            let mut output = answer.stdout;
-            output.extend(answer.stderr);
-            if answer.exit_code == 0 {
+    match context
+        .shared
+        .cri
+        .exec_sync(&id, command, RUN_TIMEOUT)
+        .await
+    {
+        Ok(result) => {
+            let mut output = result.stdout;
+            output.extend(result.stderr);
+            if result.exit_code == 0 {
                 return output.into_response();
             }
             let message = format!(
                 "{}command exited with {}",
                 String::from_utf8_lossy(&output),
-                answer.exit_code
+                result.exit_code
             );
-            refuse(StatusCode::INTERNAL_SERVER_ERROR, message)
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, message)
         }
-        Err(status) => refuse(
+        Err(status) => error_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             status.message().to_string(),
         ),

@@ -98,7 +98,7 @@ pub(super) fn data(stream: StreamId, payload: &[u8], fin: bool) -> Vec<u8> {
     frame
 }
 
-/// The answer to a ping.
+/// The response to a ping.
 pub(super) fn pong(payload: &[u8]) -> Vec<u8> {
     control(PING, 0, payload)
 }

@@ -1,6 +1,8 @@
 //! `/stats/summary`: what the node, its pods and their containers use, in the kubelet's words.
 //!
-//! `usageNanoCores` is measured over a window that ends now; beside it stands how long that was, which a kubelet does not tell.
+//! `usageNanoCores` is measured over a window that ends now; beside it stands how long that was, which a kubelet does not report.
+//!
+//! Upstream: `pkg/kubelet/server/stats`, `pkg/kubelet/stats`.
 
 pub(super) mod group;
 pub(super) mod host;
@@ -21,7 +23,7 @@ use jiff::tz::Offset;
 use k8s_openapi::jiff;
 use serde_json::{Value, json};
 
-use super::{Context, refuse};
+use super::{Context, error_response};
 use crate::cgroups::Driver;
 use crate::sandbox_config::log_directory;
 use group::{Group, Memory};
@@ -35,7 +37,7 @@ pub(super) use samples::Samples;
 pub(super) use usage::Usage;
 pub(super) use volumes::Sizes;
 
-/// Answers `GET /stats/summary`, with `only_cpu_and_memory=true` less of it.
+/// Handles `GET /stats/summary`, with `only_cpu_and_memory=true` less of it.
 pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Response {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let brief =
@@ -44,7 +46,7 @@ pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Respons
         Ok(usage) => usage,
         Err(status) => {
             let message = status.message().to_string();
-            return refuse(StatusCode::INTERNAL_SERVER_ERROR, message);
+            return error_response(StatusCode::INTERNAL_SERVER_ERROR, message);
         }
     };
     let (now, before) = usage.measured(&context).await;
@@ -141,7 +143,7 @@ impl Summary<'_> {
         json!({
             "name": "pods",
             "startTime": rfc3339(host::boot_time().unwrap_or_default()),
-            "cpu": self.cpu(group.processor_time(), None),
+            "cpu": self.cpu(group.cpu_time(), None),
             "memory": self.memory(group.memory()),
         })
     }
@@ -273,7 +275,7 @@ impl Summary<'_> {
         network
     }
 
-    /// A part of the disk that everything lies on.
+    /// A part of the disk that holds everything.
     fn filesystem(&self, used: Option<Size>) -> Value {
         self.part_of(self.disk, used)
     }

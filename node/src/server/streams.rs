@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::spdy;
 
-/// The most bytes of an answer's head.
+/// The most bytes of a response's head.
 const MAX_HEAD: usize = 16 * 1024;
 
 /// An upgraded connection and the protocol that was agreed.
@@ -58,7 +58,7 @@ async fn read_head(stream: &mut TcpStream) -> io::Result<String> {
         if head.len() >= MAX_HEAD {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the answer's head is too long",
+                "the response head is too long",
             ));
         }
         head.push(stream.read_u8().await?);

@@ -16,7 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::channels::Protocol;
 use super::closing::close;
 use super::limits::MAX_MESSAGE_BYTES;
-use super::{Context, ports, refuse, streams};
+use super::{Context, error_response, ports, streams};
 use crate::pod::spec;
 
 /// The WebSocket protocol that carries SPDY.
@@ -38,7 +38,7 @@ pub(super) fn is_spdy(request: &Request) -> bool {
 }
 
 /// Connects the client to the runtime's streaming URL.
-pub(super) async fn raw(url: &str, mut request: Request, place: OwnedSemaphorePermit) -> Response {
+pub(super) async fn raw(url: &str, mut request: Request, permit: OwnedSemaphorePermit) -> Response {
     let offered = request.headers().get_all(PROTOCOL_HEADER).iter();
     let protocols: Vec<String> = offered
         .filter_map(|v| v.to_str().ok())
@@ -46,15 +46,15 @@ pub(super) async fn raw(url: &str, mut request: Request, place: OwnedSemaphorePe
         .collect();
     let upgraded = match streams::upgrade(url, &protocols).await {
         Ok(upgraded) => upgraded,
-        Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        Err(error) => return error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
     let client = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let Ok(client) = client.await else { return };
         relay::join(TokioIo::new(client), upgraded.stream).await;
-        drop(place);
+        drop(permit);
     });
-    let mut response = refuse(StatusCode::SWITCHING_PROTOCOLS, String::new());
+    let mut response = error_response(StatusCode::SWITCHING_PROTOCOLS, String::new());
     let headers = response.headers_mut();
     headers.clear();
     headers.insert(
@@ -71,7 +71,7 @@ pub(super) async fn raw(url: &str, mut request: Request, place: OwnedSemaphorePe
     response
 }
 
-/// Answers `/portForward/NAMESPACE/POD`.
+/// Handles `/portForward/NAMESPACE/POD`.
 pub(super) async fn port_forward(
     State(context): State<Context>,
     Path((namespace, pod)): Path<(String, String)>,
@@ -81,12 +81,12 @@ pub(super) async fn port_forward(
         Ok(url) => url,
         Err(response) => return *response,
     };
-    let place = match context.limits.session() {
-        Ok(place) => place,
+    let permit = match context.limits.session() {
+        Ok(permit) => permit,
         Err(response) => return *response,
     };
     if is_spdy(&request) {
-        return raw(&url, request, place).await;
+        return raw(&url, request, permit).await;
     }
     let (mut parts, _) = request.into_parts();
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
@@ -94,12 +94,12 @@ pub(super) async fn port_forward(
             .protocols([TUNNEL_PROTOCOL].into_iter().chain(ports::PROTOCOLS))
             .max_frame_size(MAX_MESSAGE_BYTES)
             .max_message_size(MAX_MESSAGE_BYTES),
-        Err(_) => return refuse(StatusCode::BAD_REQUEST, "Upgrade request required"),
+        Err(_) => return error_response(StatusCode::BAD_REQUEST, "Upgrade request required"),
     };
     let selected = upgrade.selected_protocol().and_then(|p| p.to_str().ok());
     if selected.is_none() && parts.headers.contains_key(SEC_WEBSOCKET_PROTOCOL) {
         let channels = ports::PROTOCOLS.join(", ");
-        return refuse(
+        return error_response(
             StatusCode::BAD_REQUEST,
             format!(
                 "requested protocol(s) are not supported; supports {TUNNEL_PROTOCOL}, {channels}"
@@ -111,11 +111,11 @@ pub(super) async fn port_forward(
     let query = parts.uri.query().unwrap_or_default();
     let ports = match channels.map_or(Ok(Vec::new()), |_| ports::from_query(query)) {
         Ok(ports) => ports,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, error.to_string()),
+        Err(error) => return error_response(StatusCode::BAD_REQUEST, error.to_string()),
     };
     let runtime = match streams::upgrade(&url, &[PORT_FORWARD.to_string()]).await {
         Ok(upgraded) => upgraded.stream,
-        Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        Err(error) => return error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
     upgrade.on_upgrade(move |socket| async move {
         let carried = match channels {
@@ -123,9 +123,9 @@ pub(super) async fn port_forward(
             None => carry(socket, runtime).await.map_err(std::io::Error::other),
         };
         if let Err(error) = carried {
-            tracing::debug!(%error, "a port-forward ended");
+            tracing::debug!(%error, "a port-forward session ended with an error");
         }
-        drop(place);
+        drop(permit);
     })
 }
 
@@ -134,9 +134,9 @@ async fn port_forward_url(
     namespace: &str,
     pod: &str,
 ) -> Result<String, Box<Response>> {
-    let not_found = || Box::new(refuse(StatusCode::NOT_FOUND, "pod does not exist"));
+    let not_found = || Box::new(error_response(StatusCode::NOT_FOUND, "pod does not exist"));
     let failed = |status: tonic::Status| {
-        Box::new(refuse(
+        Box::new(error_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             status.message().to_string(),
         ))

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use super::Context;
-use crate::volumes::{LocalVolumes, Made, Wanted};
+use crate::volumes::{LocalVolumes, ProvisionedVolume, VolumeRequest};
 
 /// What every call names, and what some say besides.
 #[derive(Debug, Default, Deserialize)]
@@ -25,28 +25,28 @@ struct Call {
     claim: String,
 }
 
-/// Answers `POST /volumes/{create,expand,delete}`.
+/// Handles `POST /volumes/{create,expand,delete}`.
 pub(super) async fn handle(
     State(context): State<Context>,
     Path(name): Path<String>,
     body: Bytes,
 ) -> Response {
     let call = serde_json::from_slice(&body)
-        .map_err(|error| Status::invalid_argument(format!("the call cannot be read: {error}")));
-    let answered = match call {
-        Ok(call) => answer(&context.shared.local_volumes, &name, call).await,
+        .map_err(|error| Status::invalid_argument(format!("invalid request body: {error}")));
+    let result = match call {
+        Ok(call) => execute(&context.shared.local_volumes, &name, call).await,
         Err(status) => Err(status),
     };
-    match answered {
-        Ok(answer) => Json(answer).into_response(),
-        Err(status) => refusal(&status),
+    match result {
+        Ok(execute) => Json(execute).into_response(),
+        Err(status) => rejection(&status),
     }
 }
 
-async fn answer(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value, Status> {
+async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value, Status> {
     let made = match name {
         "create" => {
-            let wanted = Wanted {
+            let wanted = VolumeRequest {
                 handle: call.handle,
                 bytes: call.bytes,
                 fs_type: call.fs_type,
@@ -62,7 +62,7 @@ async fn answer(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value,
         }
         other => return Err(Status::unimplemented(format!("no call {other:?}"))),
     };
-    let Made {
+    let ProvisionedVolume {
         bytes,
         fs_type,
         path,
@@ -74,11 +74,11 @@ async fn answer(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value,
 }
 
 /// A `Status` of the API, so that what stands between passes it on as it is; the reason is the error's code in CSI.
-fn refusal(status: &Status) -> Response {
+fn rejection(status: &Status) -> Response {
     let code = match status.code() {
         Code::InvalidArgument => StatusCode::BAD_REQUEST,
         Code::FailedPrecondition => StatusCode::CONFLICT,
-        // Not 404: that is what an agent answers that has no such route.
+        // Not 404: that is what an agent without this route returns.
         Code::NotFound => StatusCode::GONE,
         Code::Unimplemented => StatusCode::NOT_FOUND,
         Code::ResourceExhausted => StatusCode::INSUFFICIENT_STORAGE,

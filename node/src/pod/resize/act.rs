@@ -19,16 +19,16 @@ use crate::resources::pod_resources;
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 impl Worker {
-    /// Asks for what the definition wants now. Answers the pod as it may run: with the resources that it was promised.
-    pub(in crate::pod) fn settle(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
-        let (allocation, pending) = self.shared.allocations.settle(pod);
+    /// Asks for what the spec wants now. Returns the pod as it may run: with the resources allocated to it.
+    pub(in crate::pod) fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
+        let (allocation, pending) = self.shared.allocations.allocate(pod);
         let generation = pod.metadata.generation.unwrap_or(0);
         if let Some(why) = &pending {
-            let told = self.condition(PENDING);
+            let reported = self.condition(PENDING);
             let same = |c: &PodCondition| {
                 c.reason.as_ref() == Some(&why.reason) && c.observed_generation == Some(generation)
             };
-            if !told.is_some_and(same) {
+            if !reported.is_some_and(same) {
                 let reason = if why.reason == "Infeasible" {
                     "ResizeInfeasible"
                 } else {
@@ -45,8 +45,8 @@ impl Worker {
         {
             self.observed.resize.error = None;
             self.resize_at = None;
-            let told = self.condition(IN_PROGRESS);
-            if told.and_then(|c| c.observed_generation) != Some(generation) {
+            let reported = self.condition(IN_PROGRESS);
+            if reported.and_then(|c| c.observed_generation) != Some(generation) {
                 let message = event("Pod resize started", &pod, generation, None);
                 let recorder = &self.shared.recorder;
                 recorder.normal(&pod, None, "ResizeStarted", message);
@@ -73,7 +73,7 @@ impl Worker {
             return;
         }
         self.shared.cgroups.limit_pod(pod, pod_resources(pod));
-        self.shared.weigh_classes();
+        self.shared.update_qos_cgroups();
         let uid = spec::uid(pod);
         self.shared.allocations.update(uid, |a| a.resizing = None);
         self.observed.resize.in_progress = None;
@@ -83,7 +83,7 @@ impl Worker {
         recorder.normal(pod, None, "ResizeCompleted", message);
     }
 
-    /// Notes that a container starts, or goes on, with these resources.
+    /// Records that a container starts, or goes on, with these resources.
     pub(in crate::pod) fn actuated(&self, pod: &Pod, container: &Spec) {
         if spec::container(pod, &container.name).is_none() {
             return;
@@ -95,7 +95,7 @@ impl Worker {
         });
     }
 
-    /// Tells the runtime of all changed resources that need no restart. True: the status has something to say in any case.
+    /// Sends the runtime all changed resources that need no restart. True: the status has something to say in any case.
     pub(in crate::pod) async fn resize(&mut self, pod: &Arc<Pod>) -> bool {
         let result = self
             .try_resize(pod)
@@ -140,7 +140,7 @@ impl Worker {
             used: self.shared.cgroups.pod_memory(pod),
         };
         let limit = |o: &super::Outdated<'_>| MemoryLimit {
-            limit: o.wanted.limits.memory,
+            limit: o.desired.limits.memory,
             before: o.has.limits.memory,
             used: used.get(o.id).copied(),
         };

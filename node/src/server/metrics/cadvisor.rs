@@ -11,12 +11,12 @@ use k8s_openapi::jiff;
 use super::text::{Kind, Labels, Text, count, seconds};
 use crate::images::PAUSE_IMAGE;
 use crate::node::Machine;
-use crate::server::stats::group::{Disk, Group, Memory, Processor};
+use crate::server::stats::group::{CpuStats, Disk, Group, Memory};
 use crate::server::stats::host::{self, Filesystem, HostMemory, Interface, Traffic};
 use crate::server::stats::{Pod, Pressure, Usage};
 
 /// A cgroup with all that is known of it.
-struct Subject<'a> {
+struct CgroupInfo<'a> {
     pod: Option<&'a Pod>,
     container: &'a str,
     image: &'a str,
@@ -24,7 +24,7 @@ struct Subject<'a> {
     name: &'a str,
     path: String,
     started: i64,
-    processor: Option<Processor>,
+    cpu_stats: Option<CpuStats>,
     memory: Option<Memory>,
     disks: Vec<(String, Disk)>,
     interfaces: Vec<Interface>,
@@ -36,7 +36,7 @@ struct Subject<'a> {
     filesystem: Option<(String, Filesystem)>,
 }
 
-impl Subject<'_> {
+impl CgroupInfo<'_> {
     fn labels(&self) -> Labels<'_> {
         let of_pod = |field: fn(&Pod) -> &str| self.pod.map_or("", field);
         vec![
@@ -57,59 +57,64 @@ fn one(value: Option<f64>) -> Values {
     value.into_iter().map(|value| (Vec::new(), value)).collect()
 }
 
-fn processor(subject: &Subject, value: fn(&Processor) -> f64) -> Values {
-    one(subject.processor.as_ref().map(value))
+fn cpu_stats(info: &CgroupInfo, value: fn(&CpuStats) -> f64) -> Values {
+    one(info.cpu_stats.as_ref().map(value))
 }
 
 /// Only where there is a limit that could hold the container back.
-fn throttling(subject: &Subject, value: fn(&Processor) -> f64) -> Values {
-    let limited = subject.processor.as_ref().filter(|p| p.quota.is_some());
+fn throttling(info: &CgroupInfo, value: fn(&CpuStats) -> f64) -> Values {
+    let limited = info.cpu_stats.as_ref().filter(|p| p.quota.is_some());
     one(limited.map(value))
 }
 
-fn memory(subject: &Subject, value: fn(&Memory) -> u64) -> Values {
-    one(subject.memory.as_ref().map(|m| count(value(m))))
+fn memory(info: &CgroupInfo, value: fn(&Memory) -> u64) -> Values {
+    one(info.memory.as_ref().map(|m| count(value(m))))
 }
 
-fn disks(subject: &Subject, value: fn(&Disk) -> u64) -> Values {
-    let all = subject.disks.iter();
+fn disks(info: &CgroupInfo, value: fn(&Disk) -> u64) -> Values {
+    let all = info.disks.iter();
     all.map(|(device, disk)| (vec![("device", device.clone())], count(value(disk))))
         .collect()
 }
 
-fn received(subject: &Subject, value: fn(&Traffic) -> u64) -> Values {
-    traffic(subject, |i| i.received, value)
+fn received(info: &CgroupInfo, value: fn(&Traffic) -> u64) -> Values {
+    traffic(info, |i| i.received, value)
 }
 
-fn sent(subject: &Subject, value: fn(&Traffic) -> u64) -> Values {
-    traffic(subject, |i| i.sent, value)
+fn sent(info: &CgroupInfo, value: fn(&Traffic) -> u64) -> Values {
+    traffic(info, |i| i.sent, value)
 }
 
 fn traffic(
-    subject: &Subject,
-    way: fn(&Interface) -> Traffic,
+    info: &CgroupInfo,
+    direction: fn(&Interface) -> Traffic,
     value: fn(&Traffic) -> u64,
 ) -> Values {
-    let all = subject.interfaces.iter();
-    all.map(|i| (vec![("interface", i.name.clone())], count(value(&way(i)))))
-        .collect()
+    let all = info.interfaces.iter();
+    all.map(|i| {
+        (
+            vec![("interface", i.name.clone())],
+            count(value(&direction(i))),
+        )
+    })
+    .collect()
 }
 
-fn filesystem(subject: &Subject, value: fn(&Filesystem) -> u64) -> Values {
-    let found = subject.filesystem.iter();
+fn filesystem(info: &CgroupInfo, value: fn(&Filesystem) -> u64) -> Values {
+    let found = info.filesystem.iter();
     found
         .map(|(device, disk)| (vec![("device", device.clone())], count(value(disk))))
         .collect()
 }
 
 /// Microseconds in which some processes waited, or all of them.
-fn waits(subject: &Subject, resource: usize, value: fn(&Pressure) -> u64) -> Values {
-    let pressure = subject.pressure[resource].as_ref();
+fn waits(info: &CgroupInfo, resource: usize, value: fn(&Pressure) -> u64) -> Values {
+    let pressure = info.pressure[resource].as_ref();
     one(pressure.map(|p| seconds(value(p) * 1000)))
 }
 
-fn faults(subject: &Subject) -> Values {
-    let Some(memory) = &subject.memory else {
+fn faults(info: &CgroupInfo) -> Values {
+    let Some(memory) = &info.memory else {
         return Vec::new();
     };
     let both = [
@@ -124,23 +129,23 @@ fn faults(subject: &Subject) -> Values {
         .into()
 }
 
-type Row = (&'static str, Kind, &'static str, fn(&Subject) -> Values);
+type Row = (&'static str, Kind, &'static str, fn(&CgroupInfo) -> Values);
 use Kind::{Counter, Gauge};
 
 #[rustfmt::skip]
 const FAMILIES: &[Row] = &[
     ("container_cpu_usage_seconds_total", Counter, "Cumulative cpu time consumed in seconds.", |s| {
-        let total = processor(s, |p| seconds(p.total));
+        let total = cpu_stats(s, |p| seconds(p.total));
         total.into_iter().map(|(_, value)| (vec![("cpu", "total".to_owned())], value)).collect()
     }),
-    ("container_cpu_user_seconds_total", Counter, "Cumulative user cpu time consumed in seconds.", |s| processor(s, |p| seconds(p.user))),
-    ("container_cpu_system_seconds_total", Counter, "Cumulative system cpu time consumed in seconds.", |s| processor(s, |p| seconds(p.system))),
+    ("container_cpu_user_seconds_total", Counter, "Cumulative user cpu time consumed in seconds.", |s| cpu_stats(s, |p| seconds(p.user))),
+    ("container_cpu_system_seconds_total", Counter, "Cumulative system cpu time consumed in seconds.", |s| cpu_stats(s, |p| seconds(p.system))),
     ("container_cpu_cfs_periods_total", Counter, "Number of elapsed enforcement period intervals.", |s| throttling(s, |p| count(p.periods))),
     ("container_cpu_cfs_throttled_periods_total", Counter, "Number of throttled period intervals.", |s| throttling(s, |p| count(p.throttled_periods))),
     ("container_cpu_cfs_throttled_seconds_total", Counter, "Total time duration the container has been throttled.", |s| throttling(s, |p| seconds(p.throttled))),
-    ("container_spec_cpu_period", Gauge, "CPU period of the container.", |s| processor(s, |p| count(p.period))),
+    ("container_spec_cpu_period", Gauge, "CPU period of the container.", |s| cpu_stats(s, |p| count(p.period))),
     ("container_spec_cpu_quota", Gauge, "CPU quota of the container.", |s| throttling(s, |p| count(p.quota.unwrap_or(0)))),
-    ("container_spec_cpu_shares", Gauge, "CPU share of the container.", |s| processor(s, |p| count(p.shares))),
+    ("container_spec_cpu_shares", Gauge, "CPU share of the container.", |s| cpu_stats(s, |p| count(p.shares))),
     ("container_memory_usage_bytes", Gauge, "Current memory usage in bytes, including all memory regardless of when it was accessed", |s| memory(s, |m| m.usage)),
     ("container_memory_working_set_bytes", Gauge, "Current working set in bytes.", |s| memory(s, |m| m.working_set)),
     ("container_memory_rss", Gauge, "Size of RSS in bytes.", |s| memory(s, |m| m.rss)),
@@ -182,13 +187,13 @@ const FAMILIES: &[Row] = &[
 /// The whole page.
 pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String {
     let now = Timestamp::now();
-    let subjects = subjects(usage, data_dir);
+    let cgroups = cgroups(usage, data_dir);
     let mut text = Text::default();
     for (name, kind, help, values) in FAMILIES {
         text.family(name, *kind, help);
-        for subject in &subjects {
-            for (extra, value) in values(subject) {
-                let mut labels = subject.labels();
+        for info in &cgroups {
+            for (extra, value) in values(info) {
+                let mut labels = info.labels();
                 labels.extend(extra.iter().map(|(key, value)| (*key, value.as_str())));
                 labels.sort_unstable();
                 text.series(name, &labels, value, Some(now.as_millisecond()));
@@ -196,9 +201,9 @@ pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String 
         }
     }
     // Without a time of their own: they say when something was.
-    let seen = |_: &Subject| count(now.as_second().unsigned_abs());
-    let started = |s: &Subject| count(s.started.unsigned_abs() / 1_000_000_000);
-    type Value<'a> = &'a dyn Fn(&Subject) -> f64;
+    let seen = |_: &CgroupInfo| count(now.as_second().unsigned_abs());
+    let started = |s: &CgroupInfo| count(s.started.unsigned_abs() / 1_000_000_000);
+    type Value<'a> = &'a dyn Fn(&CgroupInfo) -> f64;
     let times: [(&str, &str, Value<'_>); 2] = [
         (
             "container_last_seen",
@@ -213,15 +218,15 @@ pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String 
     ];
     for (name, help, value) in times {
         text.family(name, Gauge, help);
-        for subject in &subjects {
-            text.series(name, &subject.labels(), value(subject), None);
+        for info in &cgroups {
+            text.series(name, &info.labels(), value(info), None);
         }
     }
-    about_machine(&mut text, machine);
+    machine_metrics(&mut text, machine);
     text.finish()
 }
 
-fn about_machine(text: &mut Text, machine: &Machine) {
+fn machine_metrics(text: &mut Text, machine: &Machine) {
     let labels = [
         ("boot_id", machine.boot_id.as_str()),
         ("machine_id", &machine.machine_id),
@@ -274,11 +279,11 @@ fn about_machine(text: &mut Text, machine: &Machine) {
     }
 }
 
-fn subjects<'a>(usage: &'a Usage, data_dir: &Path) -> Vec<Subject<'a>> {
+fn cgroups<'a>(usage: &'a Usage, data_dir: &Path) -> Vec<CgroupInfo<'a>> {
     let boot = host::boot_time().map_or(0, |at| at.as_second() * 1_000_000_000);
-    let mut root = subject(&usage.node, None, boot);
+    let mut root = info(&usage.node, None, boot);
     let memory = HostMemory::read();
-    // The root of version 2 has no figures of memory.
+    // The root of version 2 has no memory statistics.
     root.memory = Some(Memory {
         usage: memory.usage,
         working_set: memory.working_set,
@@ -292,9 +297,9 @@ fn subjects<'a>(usage: &'a Usage, data_dir: &Path) -> Vec<Subject<'a>> {
     root.filesystem = Filesystem::read(data_dir).map(|disk| (host::disk_of(data_dir), disk));
     let mut all = vec![root];
     for pod in &usage.pods {
-        all.push(subject(&pod.group, Some(pod), pod.created_at));
+        all.push(info(&pod.group, Some(pod), pod.created_at));
         let group = pod.group.container(&pod.sandbox);
-        let mut sandbox = subject(&group, Some(pod), pod.created_at);
+        let mut sandbox = info(&group, Some(pod), pod.created_at);
         (sandbox.name, sandbox.image) = (&pod.sandbox, PAUSE_IMAGE);
         if let (false, Some(process)) = (pod.host_network, group.processes().first()) {
             sandbox.interfaces = host::interfaces(*process);
@@ -302,7 +307,7 @@ fn subjects<'a>(usage: &'a Usage, data_dir: &Path) -> Vec<Subject<'a>> {
         all.push(sandbox);
         for container in &pod.containers {
             let group = pod.group.container(&container.id);
-            let mut found = subject(&group, Some(pod), container.created_at);
+            let mut found = info(&group, Some(pod), container.created_at);
             found.memory = usage.memory(pod, container);
             (found.container, found.image) = (&container.name, &container.image);
             found.name = &container.id;
@@ -312,17 +317,17 @@ fn subjects<'a>(usage: &'a Usage, data_dir: &Path) -> Vec<Subject<'a>> {
     all
 }
 
-fn subject<'a>(group: &Group, pod: Option<&'a Pod>, started: i64) -> Subject<'a> {
+fn info<'a>(group: &Group, pod: Option<&'a Pod>, started: i64) -> CgroupInfo<'a> {
     let disks = group.disks().into_iter();
     let named = disks.map(|disk| (host::disk_name(&disk.number), disk));
-    Subject {
+    CgroupInfo {
         pod,
         container: "",
         image: "",
         name: "",
         path: group.path.clone(),
         started,
-        processor: group.processor(),
+        cpu_stats: group.cpu_stats(),
         memory: group.memory(),
         disks: named.filter(|(name, _)| !name.is_empty()).collect(),
         interfaces: Vec::new(),

@@ -1,4 +1,6 @@
 //! How full the volumes behind claims are, under the kubelet's names: dashboards and alerts for full disks read them.
+//!
+//! Upstream: `pkg/kubelet/metrics/collectors/volume_stats.go`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,10 +13,10 @@ use crate::pod::spec;
 use crate::server::Context;
 use crate::volumes::{Amount, Usage};
 
-/// What one series tells of a volume; none if the driver does not say.
-type Figure = fn(&Usage) -> Option<f64>;
+/// Reads one metric of a volume; none if the driver does not say.
+type Sampler = fn(&Usage) -> Option<f64>;
 
-const FIGURES: [(&str, &str, Figure); 7] = [
+const VOLUME_METRICS: [(&str, &str, Sampler); 7] = [
     ("capacity_bytes", "Size of the volume", |u| {
         amount(u.bytes, |a| a.total)
     }),
@@ -37,7 +39,7 @@ const FIGURES: [(&str, &str, Figure); 7] = [
         "health_status_abnormal",
         "Whether the volume's driver says that something is wrong",
         |u| {
-            u.trouble
+            u.condition_message
                 .as_ref()
                 .map(|t| f64::from(u8::from(!t.is_empty())))
         },
@@ -63,17 +65,17 @@ pub(super) async fn write(text: &mut Text, context: &Context, pods: &[Arc<v1::Po
             }
         }
     }
-    for (name, help, figure) in FIGURES {
-        let told: Vec<_> = found
+    for (name, help, sampler) in VOLUME_METRICS {
+        let samples: Vec<_> = found
             .iter()
-            .filter_map(|(key, usage)| Some((key, figure(usage)?)))
+            .filter_map(|(key, usage)| Some((key, sampler(usage)?)))
             .collect();
-        if told.is_empty() {
+        if samples.is_empty() {
             continue;
         }
         let name = format!("kubelet_volume_stats_{name}");
         text.family(&name, Kind::Gauge, help);
-        for ((namespace, claim), value) in told {
+        for ((namespace, claim), value) in samples {
             let labels = [
                 ("namespace", &**namespace),
                 ("persistentvolumeclaim", claim),

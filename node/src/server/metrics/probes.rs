@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::text::{Kind, Text, count};
-use crate::probes::{BOUNDS, ProbeCounts, Times, probe_counts};
+use crate::probes::{BOUNDS, Durations, ProbeCounts, probe_counts};
 
 /// The whole page.
 pub(super) fn page() -> String {
@@ -39,7 +39,7 @@ fn text_of(counts: &[ProbeCounts]) -> String {
 
 /// Of the pods of one name together: this family has no label for their uid.
 fn durations(text: &mut Text, counts: &[ProbeCounts]) {
-    let mut all: BTreeMap<[&str; 4], Times> = BTreeMap::new();
+    let mut all: BTreeMap<[&str; 4], Durations> = BTreeMap::new();
     for probe in counts.iter().filter(|probe| probe.times.count > 0) {
         let (container, namespace) = (probe.container.as_str(), probe.namespace.as_str());
         let key = [container, namespace, probe.pod.as_str(), probe.probe];
@@ -86,7 +86,7 @@ mod tests {
             successful: 3,
             failed: 0,
             unknown: 0,
-            times: Times::default(),
+            times: Durations::default(),
         };
         let text = text_of(&[counts]);
         let series: Vec<&str> = text.lines().filter(|l| !l.starts_with('#')).collect();

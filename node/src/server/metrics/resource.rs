@@ -1,4 +1,6 @@
-//! `/metrics/resource`: the few figures that metrics-server reads.
+//! `/metrics/resource`: the resource metrics that metrics-server reads.
+//!
+//! Upstream: `pkg/kubelet/metrics/collectors/resource_metrics.go`.
 
 use jiff::Timestamp;
 use k8s_openapi::jiff;
@@ -8,18 +10,18 @@ use crate::server::stats::group::Memory;
 use crate::server::stats::host::HostMemory;
 use crate::server::stats::{Container, Pod, Usage};
 
-/// A figure of a container; none where it is not known.
-type OfContainer = fn(&Measured) -> Option<f64>;
+/// Reads one metric of a container; none if it is unknown.
+type Sampler = fn(&ContainerUsage) -> Option<f64>;
 
 /// What one container uses.
-struct Measured<'a> {
+struct ContainerUsage<'a> {
     pod: &'a Pod,
     container: &'a Container,
     time: Option<u64>,
     memory: Option<Memory>,
 }
 
-const CONTAINERS: [(&str, Kind, &str, OfContainer); 4] = [
+const CONTAINERS: [(&str, Kind, &str, Sampler); 4] = [
     (
         "container_start_time_seconds",
         Kind::Gauge,
@@ -85,14 +87,14 @@ pub(super) fn page(usage: &Usage) -> String {
 
 fn containers(text: &mut Text, usage: &Usage, at: Option<i64>) {
     let all = usage.pods.iter().flat_map(|pod| {
-        pod.containers.iter().map(move |container| Measured {
+        pod.containers.iter().map(move |container| ContainerUsage {
             pod,
             container,
-            time: usage.processor_time(pod, container),
+            time: usage.cpu_time(pod, container),
             memory: usage.memory(pod, container),
         })
     });
-    let all: Vec<Measured> = all.collect();
+    let all: Vec<ContainerUsage> = all.collect();
     for (name, kind, help, value) in CONTAINERS {
         text.family(name, kind, help);
         for one in &all {
@@ -111,7 +113,7 @@ fn containers(text: &mut Text, usage: &Usage, at: Option<i64>) {
 }
 
 fn pods(text: &mut Text, usage: &Usage, at: Option<i64>) {
-    let time = |pod: &Pod| pod.group.processor_time().map(seconds);
+    let time = |pod: &Pod| pod.group.cpu_time().map(seconds);
     let memory = |pod: &Pod| pod.group.memory().map(|m| count(m.working_set));
     type Value<'a> = &'a dyn Fn(&Pod) -> Option<f64>;
     let families: [(&str, Kind, &str, Value<'_>); 2] = [

@@ -1,6 +1,6 @@
 //! What the kernel counts for one cgroup, in both versions of cgroups. Times are in nanoseconds, sizes in bytes.
 //!
-//! A file that is not there is a figure that is not known: kernels differ in what they were built with.
+//! A missing file means an unknown value: kernels differ in what they were built with.
 
 use std::path::PathBuf;
 
@@ -23,9 +23,9 @@ pub(crate) struct Group {
     pids: PathBuf,
 }
 
-/// Processor time and how it was kept short.
+/// CPU time and throttling.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Processor {
+pub(crate) struct CpuStats {
     pub(crate) total: u64,
     pub(crate) user: u64,
     pub(crate) system: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Disk {
 }
 
 impl Group {
-    /// The cgroup that the runtime is told as a parent; slices of systemd lie in each other.
+    /// The cgroup behind a `cgroup_parent` of CRI; systemd slices are nested.
     pub(crate) fn new(cgroups: &Cgroups, parent: &str) -> Group {
         let path = match parent.strip_suffix(".slice") {
             Some(name) => slices(name),
@@ -106,25 +106,25 @@ impl Group {
         }
     }
 
-    /// Processor time since the group was made.
-    pub(crate) fn processor_time(&self) -> Option<u64> {
+    /// CPU time since the group was made.
+    pub(crate) fn cpu_time(&self) -> Option<u64> {
         number(&self.cpuacct.join("cpuacct.usage")).or_else(|| {
             let stat = Flat::read(&self.cpu.join("cpu.stat"))?;
             stat.find("usage_usec").map(|micros| micros * 1000)
         })
     }
 
-    /// All about processors.
-    pub(crate) fn processor(&self) -> Option<Processor> {
-        let total = self.processor_time()?;
+    /// CPU usage, throttling and limits.
+    pub(crate) fn cpu_stats(&self) -> Option<CpuStats> {
+        let total = self.cpu_time()?;
         let stat = Flat::read(&self.cpu.join("cpu.stat")).unwrap_or_default();
         let times = Flat::read(&self.cpuacct.join("cpuacct.stat"));
         let of = |name: &str, old: &str| match &times {
             Some(times) => times.get(old) * TICK,
             None => stat.get(name) * 1000,
         };
-        let (quota, period, shares) = self.processor_limits();
-        Some(Processor {
+        let (quota, period, shares) = self.cpu_limits();
+        Some(CpuStats {
             total,
             user: of("user_usec", "user"),
             system: of("system_usec", "system"),
@@ -141,7 +141,7 @@ impl Group {
     }
 
     /// Quota, period and shares.
-    fn processor_limits(&self) -> (Option<u64>, u64, u64) {
+    fn cpu_limits(&self) -> (Option<u64>, u64, u64) {
         if let Some(max) = text(&self.cpu.join("cpu.max")) {
             let (quota, period) = max.split_once(' ').unwrap_or((&max, ""));
             let weight = number(&self.cpu.join("cpu.weight")).unwrap_or(1).max(1);
@@ -233,7 +233,7 @@ impl Group {
     }
 }
 
-/// `a-b-c` lies at `/a.slice/a-b.slice/a-b-c.slice`.
+/// `a-b-c` is at `/a.slice/a-b.slice/a-b-c.slice`.
 fn slices(name: &str) -> String {
     let ends = name.match_indices('-').map(|(at, _)| at);
     let ends = ends.chain([name.len()]);

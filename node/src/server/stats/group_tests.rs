@@ -92,14 +92,14 @@ const V2: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn both_versions_tell_the_same() {
+fn both_versions_report_the_same() {
     for (unified, files, shares) in [(false, V1, 102), (true, V2, 80)] {
         let root = tempfile::tempdir().expect("a directory");
         write(root.path(), files);
         let group = group(root.path(), unified);
         assert_eq!(group.path, "/kubepods/podu/c");
-        assert_eq!(group.processor_time(), Some(1_500_000_000));
-        let processor = Processor {
+        assert_eq!(group.cpu_time(), Some(1_500_000_000));
+        let cpu_stats = CpuStats {
             total: 1_500_000_000,
             user: 1_000_000_000,
             system: 500_000_000,
@@ -110,7 +110,7 @@ fn both_versions_tell_the_same() {
             throttled_periods: 5,
             throttled: 7000,
         };
-        assert_eq!(group.processor(), Some(processor), "{unified}");
+        assert_eq!(group.cpu_stats(), Some(cpu_stats), "{unified}");
         let memory = Memory {
             usage: 1000,
             working_set: 700,
@@ -137,17 +137,17 @@ fn both_versions_tell_the_same() {
 }
 
 #[test]
-fn a_group_that_is_gone_tells_nothing() {
+fn a_removed_cgroup_has_no_stats() {
     let root = tempfile::tempdir().expect("a directory");
     for unified in [false, true] {
         let group = group(root.path(), unified);
-        assert_eq!((group.processor(), group.memory()), (None, None));
+        assert_eq!((group.cpu_stats(), group.memory()), (None, None));
         assert!(group.disks().is_empty() && group.processes().is_empty());
     }
 }
 
 #[test]
-fn slices_lie_in_each_other() {
+fn slices_are_nested() {
     assert_eq!(
         slices("kubepods-burstable-podu"),
         "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-podu.slice"

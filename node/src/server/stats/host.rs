@@ -1,8 +1,9 @@
-//! What the machine itself tells: its memory, its start, the traffic of a network namespace, the names of its disks.
+//! Statistics of the host: its memory, its start, the traffic of a network namespace, the names of its disks.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use disk_space::DiskSpace;
 use jiff::Timestamp;
 use k8s_openapi::jiff;
 
@@ -46,7 +47,7 @@ impl HostMemory {
     }
 }
 
-/// Processor time of everything that was not idle, in nanoseconds: for kernels that count none for the root of the cgroups.
+/// CPU time of everything that was not idle, in nanoseconds: for kernels that count none for the root of the cgroups.
 pub(crate) fn busy_time() -> u64 {
     let stat = text("/proc/stat");
     let fields = stat.lines().next().unwrap_or_default().split_whitespace();
@@ -138,7 +139,7 @@ pub(crate) fn disk_name(number: &str) -> String {
     name.map_or_else(String::new, |name| format!("/dev/{name}"))
 }
 
-/// The device file of the disk that `path` lies on; empty if it has none.
+/// The device file of the disk that holds `path`; empty if it has none.
 pub(crate) fn disk_of(path: &Path) -> String {
     let number = std::fs::metadata(path).map_or(0, |about| about.dev());
     let (major, minor) = (nix::sys::stat::major(number), nix::sys::stat::minor(number));
@@ -157,14 +158,13 @@ pub(crate) struct Filesystem {
 
 impl Filesystem {
     pub(crate) fn read(path: &Path) -> Option<Filesystem> {
-        let disk = nix::sys::statvfs::statvfs(path).ok()?;
-        let unit = disk.fragment_size();
+        let disk = DiskSpace::of(path).ok()?;
         Some(Filesystem {
-            capacity: disk.blocks() * unit,
-            available: disk.blocks_available() * unit,
-            used: disk.blocks().saturating_sub(disk.blocks_free()) * unit,
-            inodes: disk.files(),
-            inodes_free: disk.files_free(),
+            capacity: disk.bytes.total,
+            available: disk.bytes.available,
+            used: disk.bytes.used(),
+            inodes: disk.inodes.total,
+            inodes_free: disk.inodes.free,
         })
     }
 }

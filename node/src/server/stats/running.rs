@@ -91,8 +91,8 @@ fn containers_of(pod: &v1::Pod, sandbox: &str, all: &[cri::Container]) -> Vec<Co
     running.sort_by_key(|c| c.created_at);
     let named = running.into_iter().filter_map(|container| {
         let name = container.labels.get(labels::CONTAINER_NAME)?;
-        let definition = spec::any_container(pod, name);
-        let image = definition.and_then(|c| c.image.clone());
+        let container_spec = spec::any_container(pod, name);
+        let image = container_spec.and_then(|c| c.image.clone());
         let found = Container {
             name: name.clone(),
             id: container.id.clone(),

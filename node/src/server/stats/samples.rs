@@ -1,4 +1,4 @@
-//! Processor time as it stood at a few moments that somebody asked: what is used now is what was added since one of them.
+//! CPU time as it stood at a few moments that somebody asked: what is used now is what was added since one of them.
 //!
 //! Nothing is counted while nobody asks. Whoever asks after a pause waits for a short first measurement.
 
@@ -9,16 +9,16 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
-/// Over less the figures would jump; the newest sample that is as old is measured from.
-const WANTED: SignedDuration = SignedDuration::from_secs(10);
+/// Over a shorter window the rates would jump; the baseline is the newest sample of at least this age.
+const PREFERRED_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 /// What was long ago says nothing about now.
-const OLDEST: SignedDuration = SignedDuration::from_secs(60);
-/// How long the first measurement takes; over less nothing is told.
-pub(super) const SHORTEST: Duration = Duration::from_secs(1);
+const MAX_SAMPLE_AGE: SignedDuration = SignedDuration::from_secs(60);
+/// How long the first measurement takes; no rate is reported for a shorter window.
+pub(super) const MIN_WINDOW: Duration = Duration::from_secs(1);
 /// Samples that are kept.
 const SAMPLES_LIMIT: usize = 16;
 
-/// Nanoseconds of processor time, by container id; the node's own by [`NODE`].
+/// Nanoseconds of CPU time, by container id; the node's own by [`NODE`].
 pub(crate) type Counters = HashMap<String, u64>;
 /// The node as a whole among containers.
 pub(crate) const NODE: &str = "";
@@ -48,10 +48,10 @@ impl Samples {
         let samples = self.0.lock();
         let age = |sample: &&Sample| now.duration_since(sample.at);
         let mut usable = samples.iter().filter(|s| {
-            let shortest = SignedDuration::try_from(SHORTEST).unwrap_or_default();
-            (shortest..=OLDEST).contains(&age(s))
+            let shortest = SignedDuration::try_from(MIN_WINDOW).unwrap_or_default();
+            (shortest..=MAX_SAMPLE_AGE).contains(&age(s))
         });
-        let wanted = usable.clone().rfind(|s| age(s) >= WANTED);
+        let wanted = usable.clone().rfind(|s| age(s) >= PREFERRED_WINDOW);
         wanted.or_else(|| usable.next()).cloned()
     }
 
@@ -61,7 +61,7 @@ impl Samples {
         let is_new = samples
             .back()
             .is_none_or(|last| sample.at.duration_since(last.at) >= SignedDuration::from_secs(1));
-        samples.retain(|old| sample.at.duration_since(old.at) <= OLDEST);
+        samples.retain(|old| sample.at.duration_since(old.at) <= MAX_SAMPLE_AGE);
         if is_new {
             samples.push_back(sample);
         }
@@ -73,7 +73,7 @@ impl Samples {
 
 impl Sample {
     /// What a container used since `before`, or since it was created (nanoseconds since 1970) if that is later. None is known of
-    /// one that is younger than [`WANTED`] and has no sample.
+    /// one that is younger than [`PREFERRED_WINDOW`] and has no sample.
     pub(crate) fn rate(&self, before: &Sample, id: &str, created_at: i64) -> Option<Rate> {
         let now = *self.counters.get(id)?;
         let (since, then) = match before.counters.get(id) {
@@ -81,7 +81,7 @@ impl Sample {
             None => {
                 let created = Timestamp::from_nanosecond(created_at.into()).ok()?;
                 let age = self.at.duration_since(created);
-                if !(WANTED..=OLDEST).contains(&age) {
+                if !(PREFERRED_WINDOW..=MAX_SAMPLE_AGE).contains(&age) {
                     return None;
                 }
                 (created, 0)

@@ -9,7 +9,7 @@ use k8s_openapi::jiff;
 use super::group::{Group, Memory};
 use super::host;
 use super::running::{Container, Pod, running};
-use super::samples::{Counters, NODE, SHORTEST, Sample};
+use super::samples::{Counters, MIN_WINDOW, NODE, Sample};
 use super::volumes::{Size, Volume, volumes};
 use crate::server::Context;
 
@@ -32,7 +32,7 @@ impl Usage {
         let pods = running(context).await?;
         let is_elsewhere = |pod: &Pod| {
             let mut groups = pod.containers.iter().map(|c| pod.group.container(&c.id));
-            groups.any(|group| group.processor_time().is_none())
+            groups.any(|group| group.cpu_time().is_none())
         };
         let mut runtime = HashMap::new();
         if disks || pods.iter().any(is_elsewhere) {
@@ -54,8 +54,8 @@ impl Usage {
     }
 
     /// Nanoseconds since the container was created.
-    pub(crate) fn processor_time(&self, pod: &Pod, container: &Container) -> Option<u64> {
-        let own = pod.group.container(&container.id).processor_time();
+    pub(crate) fn cpu_time(&self, pod: &Pod, container: &Container) -> Option<u64> {
+        let own = pod.group.container(&container.id).cpu_time();
         own.or_else(|| {
             let cpu = self.runtime.get(&container.id)?.cpu?;
             Some(cpu.usage_core_nano_seconds?.value)
@@ -93,16 +93,16 @@ impl Usage {
 
     /// Nanoseconds since the machine started.
     pub(crate) fn node_time(&self) -> u64 {
-        self.node.processor_time().unwrap_or_else(host::busy_time)
+        self.node.cpu_time().unwrap_or_else(host::busy_time)
     }
 
-    /// Processor time now: of the node, of each pod by its uid, of each container by its id.
+    /// CPU time now: of the node, of each pod by its uid, of each container by its id.
     fn sample(&self) -> Sample {
         let mut counters = Counters::from([(NODE.to_owned(), self.node_time())]);
         for pod in &self.pods {
-            let own = pod.group.processor_time().map(|time| (&pod.uid, time));
+            let own = pod.group.cpu_time().map(|time| (&pod.uid, time));
             let containers = pod.containers.iter();
-            let times = containers.filter_map(|c| Some((&c.id, self.processor_time(pod, c)?)));
+            let times = containers.filter_map(|c| Some((&c.id, self.cpu_time(pod, c)?)));
             counters.extend(
                 own.into_iter()
                     .chain(times)
@@ -115,14 +115,14 @@ impl Usage {
         }
     }
 
-    /// Processor time now, and at an earlier moment to measure from.
+    /// CPU time now, and at an earlier moment to measure from.
     pub(super) async fn measured(&self, context: &Context) -> (Sample, Sample) {
         let now = self.sample();
         context.samples.keep(now.clone());
         if let Some(before) = context.samples.baseline(now.at) {
             return (now, before);
         }
-        tokio::time::sleep(SHORTEST).await;
+        tokio::time::sleep(MIN_WINDOW).await;
         let later = self.sample();
         context.samples.keep(later.clone());
         (later, now)

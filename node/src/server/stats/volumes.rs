@@ -18,13 +18,13 @@ use crate::server::Context;
 use crate::volumes::{Published, Usage};
 
 /// How long a size counts, as the kubelet's `volumeStatsAggPeriod`.
-const FRESH_FOR: Duration = Duration::from_secs(60);
+const STATS_TTL: Duration = Duration::from_secs(60);
 /// When a size is forgotten for which nobody asks.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+const UNUSED_TTL: Duration = Duration::from_secs(600);
 /// When a directory is counted again whose count has not ended.
-const LONGEST_COUNT: Duration = Duration::from_secs(3600);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a request waits for sizes that are being counted.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Files below a directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl std::iter::Sum for Size {
     }
 }
 
-/// A volume that lies on this node.
+/// A volume stored on this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Volume {
     pub(crate) name: String,
@@ -55,16 +55,16 @@ pub(crate) struct Volume {
     pub(crate) disk: Option<Filesystem>,
     /// None until it has been counted.
     pub(crate) size: Option<Size>,
-    /// What is wrong with it, empty if nothing is; none if nobody can tell.
-    pub(crate) trouble: Option<String>,
+    /// What is wrong with it, empty if nothing is; none if that is unknown.
+    pub(crate) condition_message: Option<String>,
 }
 
 /// When a directory was counted, and what came of it.
-type Counted = (Instant, Option<Size>);
+type Measurement = (Instant, Option<Size>);
 
 /// Sizes by directory.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sizes(Arc<Mutex<HashMap<PathBuf, Counted>>>);
+pub(crate) struct Sizes(Arc<Mutex<HashMap<PathBuf, Measurement>>>);
 
 /// The volumes of all pods, by the pods' uids.
 pub(super) async fn volumes(context: &Context) -> HashMap<String, Vec<Volume>> {
@@ -90,7 +90,7 @@ pub(super) async fn volumes(context: &Context) -> HashMap<String, Vec<Volume>> {
     all
 }
 
-/// A volume of which its driver has told.
+/// A volume with usage reported by its driver.
 fn by_driver(published: Published) -> Option<Volume> {
     let usage = published.usage;
     if usage == Usage::default() {
@@ -117,7 +117,7 @@ fn by_driver(published: Published) -> Option<Volume> {
             bytes: amount(bytes.used),
             inodes: amount(inodes.used),
         }),
-        trouble: usage.trouble,
+        condition_message: usage.condition_message,
     })
 }
 
@@ -138,7 +138,7 @@ fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
             ephemeral: on_disk || asked.config_map.is_some(),
             disk: Filesystem::read(&path),
             size: None,
-            trouble: None,
+            condition_message: None,
             name,
             path,
         })
@@ -164,7 +164,7 @@ impl Sizes {
             };
             // It goes on when nobody waits any more. The runtime's own threads would keep an agent that stops waiting.
             let _ = std::thread::Builder::new().spawn(count);
-            let _ = tokio::time::timeout(PATIENCE, counted).await;
+            let _ = tokio::time::timeout(REQUEST_WAIT_TIMEOUT, counted).await;
         }
         let known = self.0.lock();
         for volume in volumes {
@@ -175,15 +175,15 @@ impl Sizes {
     /// Those to count now. They are marked, so that nobody else does; what nobody asks for is forgotten.
     fn due<'a>(&self, paths: impl Iterator<Item = &'a Path>, now: Instant) -> Vec<PathBuf> {
         let mut known = self.0.lock();
-        known.retain(|_, (at, _)| now.duration_since(*at) < FORGOTTEN_AFTER);
+        known.retain(|_, (at, _)| now.duration_since(*at) < UNUSED_TTL);
         let is_due = |path: &&Path| {
             let counted = known.get(*path);
-            counted.is_none_or(|(at, _)| now.duration_since(*at) >= FRESH_FOR)
+            counted.is_none_or(|(at, _)| now.duration_since(*at) >= STATS_TTL)
         };
         let due: Vec<PathBuf> = paths.filter(is_due).map(Path::to_path_buf).collect();
         for path in &due {
             let last = known.get(path).and_then(|(_, size)| *size);
-            known.insert(path.clone(), (now + LONGEST_COUNT, last));
+            known.insert(path.clone(), (now + COUNT_TIMEOUT, last));
         }
         due
     }

@@ -1,4 +1,6 @@
-//! What a machine lacks to run pods, and the command that mends it. Changes nothing.
+//! Preflight checks of the programs and kernel features that pods need, each failure with its fix. Changes nothing.
+//!
+//! Upstream: `cmd/kubeadm/app/preflight`.
 
 use std::path::Path;
 
@@ -10,16 +12,16 @@ use crate::containerd::{SHIM, cni_bin_dir, has_overlayfs};
 /// The oldest kernel with `openat2`, by which volumes are opened.
 const OLDEST_KERNEL: [u32; 2] = [5, 6];
 
-/// Something that a machine lacks.
+/// A preflight check that failed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Lack {
-    /// Without it nothing works; otherwise a part does not.
+pub struct PreflightFailure {
+    /// Whether the node cannot run at all; otherwise it is a warning about one feature.
     pub is_fatal: bool,
     pub what: String,
     pub fix: String,
 }
 
-impl Lack {
+impl PreflightFailure {
     pub fn fatal(what: impl Into<String>, fix: impl Into<String>) -> Self {
         Self {
             is_fatal: true,
@@ -37,7 +39,7 @@ impl Lack {
 }
 
 /// The programs that are not installed, for an agent that runs its own containerd or not, and uses iptables or not.
-pub fn lacking_programs(own_runtime: bool, iptables: bool) -> Vec<Lack> {
+pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure> {
     let lacks = |program| find_program(program).is_none();
     let install = if lacks("apt-get") {
         "dnf install"
@@ -64,13 +66,13 @@ pub fn lacking_programs(own_runtime: bool, iptables: bool) -> Vec<Lack> {
     let mut found = Vec::new();
     if !missing.is_empty() {
         let what = format!("not installed: {}", missing.join(", "));
-        found.push(Lack::fatal(
+        found.push(PreflightFailure::fatal(
             what,
             format!("{install} {}", missing.join(" ")),
         ));
     }
     if lacks("mkfs.ext4") {
-        found.push(Lack::warning(
+        found.push(PreflightFailure::warning(
             "local volumes need mkfs.ext4",
             format!("{install} e2fsprogs"),
         ));
@@ -78,8 +80,8 @@ pub fn lacking_programs(own_runtime: bool, iptables: bool) -> Vec<Lack> {
     found
 }
 
-/// What the kernel cannot do. Needs root.
-pub fn lacking_in_kernel() -> Vec<Lack> {
+/// Checks the kernel's version, cgroup controllers and modules. Needs root.
+pub fn check_kernel() -> Vec<PreflightFailure> {
     let mut found = Vec::new();
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     if release
@@ -89,7 +91,7 @@ pub fn lacking_in_kernel() -> Vec<Lack> {
     {
         let [major, minor] = OLDEST_KERNEL;
         let what = format!("Linux {} is too old", release.trim());
-        found.push(Lack::fatal(
+        found.push(PreflightFailure::fatal(
             what,
             format!("install Linux {major}.{minor} or newer"),
         ));
@@ -99,14 +101,14 @@ pub fn lacking_in_kernel() -> Vec<Lack> {
     for name in ["cpu", "memory", "pids"] {
         if !unified.split_whitespace().any(|has| has == name) && !cgroups.join(name).is_dir() {
             let fix = format!("add cgroup_enable={name} to the kernel's command line, and reboot");
-            found.push(Lack::fatal(
-                format!("the cgroup controller {name} is off"),
+            found.push(PreflightFailure::fatal(
+                format!("the cgroup controller {name} is disabled"),
                 fix,
             ));
         }
     }
     if !has_overlayfs() {
-        found.push(Lack::warning(
+        found.push(PreflightFailure::warning(
             "without overlayfs each container copies its image",
             "modprobe overlay",
         ));
@@ -115,12 +117,15 @@ pub fn lacking_in_kernel() -> Vec<Lack> {
         Ok(modules) => found.extend(modules.into_iter().map(|module| {
             let fix = format!("modprobe {module} (Ubuntu has some modules in linux-modules-extra)");
             match module {
-                "vxlan" => Lack::warning("without vxlan pods reach no node behind a router", fix),
-                _ => Lack::fatal(format!("the kernel lacks {module}"), fix),
+                "vxlan" => PreflightFailure::warning(
+                    "without vxlan, pods cannot reach nodes behind a router",
+                    fix,
+                ),
+                _ => PreflightFailure::fatal(format!("the kernel module {module} is missing"), fix),
             }
         })),
-        Err(error) => found.push(Lack::fatal(
-            format!("cannot make a network namespace: {error}"),
+        Err(error) => found.push(PreflightFailure::fatal(
+            format!("cannot create a network namespace: {error}"),
             "run as root; a container must be privileged",
         )),
     }

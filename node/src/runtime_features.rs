@@ -1,4 +1,6 @@
-//! What the runtime can do for pods beyond the ordinary, as it says itself: asked again with every look at the node.
+//! The optional features of the container runtime, from CRI's `Status`; refreshed with every node status update.
+//!
+//! Upstream: `pkg/kubelet/runtime.go`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,36 +10,36 @@ use parking_lot::RwLock;
 
 /// What one of the runtime's handlers can do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Handler {
+pub(crate) struct HandlerFeatures {
     /// Gives pods user ids of their own.
     pub(crate) user_namespaces: bool,
     /// Makes what is mounted below a read-only volume read-only, too.
     pub(crate) recursive_read_only: bool,
 }
 
-/// The runtime's answer; one of before CRI knew the question says nothing and can nothing.
+/// What the runtime reports. One that predates these CRI fields has no features.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Abilities {
+pub(crate) struct RuntimeFeatures {
     /// By the name that RuntimeClasses use; the runtime's own choice is the empty name.
-    pub(crate) handlers: BTreeMap<String, Handler>,
+    pub(crate) handlers: BTreeMap<String, HandlerFeatures>,
     /// Whether groups of the image can be left out; None if it does not say.
     pub(crate) supplemental_groups_policy: Option<bool>,
 }
 
-/// The latest answer, shared by all who need it.
-pub(crate) type Current = Arc<RwLock<Abilities>>;
+/// The latest report, shared with the pod workers.
+pub(crate) type SharedFeatures = Arc<RwLock<RuntimeFeatures>>;
 
-impl Abilities {
-    pub(crate) fn of(status: &cri::StatusResponse) -> Abilities {
+impl RuntimeFeatures {
+    pub(crate) fn of(status: &cri::StatusResponse) -> RuntimeFeatures {
         let one = |handler: &cri::RuntimeHandler| {
             let features = handler.features.unwrap_or_default();
-            let found = Handler {
+            let found = HandlerFeatures {
                 user_namespaces: features.user_namespaces,
                 recursive_read_only: features.recursive_read_only_mounts,
             };
             (handler.name.clone(), found)
         };
-        Abilities {
+        RuntimeFeatures {
             handlers: status.runtime_handlers.iter().map(one).collect(),
             supplemental_groups_policy: status.features.map(|f| f.supplemental_groups_policy),
         }
