@@ -1,10 +1,11 @@
-//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure.
+//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure except for `admitter`.
 //!
 //! The scheduler has made most of them before; a pod that names its node itself passes by the scheduler. What the node has taken it
 //! does not check again.
 //!
 //! Upstream: `pkg/kubelet/lifecycle`.
 
+mod admitter;
 mod fit;
 mod platform;
 mod pressure;
@@ -17,7 +18,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::runtime_features::RuntimeFeatures;
+use crate::cri::runtime_features::RuntimeFeatures;
+pub(crate) use admitter::Admitter;
 pub use sysctls::UnsafeSysctls;
 pub(crate) use sysctls::{Allowlist, normal_name};
 

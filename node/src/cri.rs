@@ -5,6 +5,7 @@
 //! Upstream: `staging/src/k8s.io/cri-client`.
 
 mod gate;
+pub(crate) mod runtime_features;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use crate::admission::Rejection;
-use crate::labels;
+use crate::kuberuntime::labels;
 use crate::pod::{Desired, Wakers, Worker, spec};
 use crate::shared::Shared;
 
@@ -180,7 +180,12 @@ impl Pods {
 
     /// Runs admission; a rejection is also recorded as an Event.
     async fn rejection(&self, pod: &Pod) -> Option<Rejection> {
-        let rejection = self.shared.admit(pod).await.err()?;
+        let Shared {
+            admitter,
+            allocations,
+            ..
+        } = &*self.shared;
+        let rejection = admitter.admit(pod, allocations).await.err()?;
         let recorder = &self.shared.recorder;
         recorder.warning(
             pod,

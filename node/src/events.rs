@@ -18,8 +18,8 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::sync::{Mutex, mpsc};
 
+use crate::agent::tasks::Tasks;
 use crate::pod::spec;
-use crate::tasks::Tasks;
 
 /// Events waiting to be sent; more are dropped, as the kubelet does.
 const QUEUE_LIMIT: usize = 1000;

@@ -5,6 +5,7 @@
 mod disk;
 mod eviction;
 mod heartbeat;
+pub(crate) mod kernel_settings;
 mod key;
 mod lease;
 mod machine;
@@ -15,7 +16,7 @@ mod status;
 pub(crate) use disk::probe_disk;
 pub use eviction::EvictionHard;
 pub(crate) use eviction::{Resource, Supply};
-pub(crate) use heartbeat::{Heartbeat, LOOK_PERIOD, REPORT_PERIOD};
+pub(crate) use heartbeat::{Heartbeat, REPORT_PERIOD, STATUS_UPDATE_PERIOD};
 pub use key::{NameTaken, NodeKey};
 pub(crate) use lease::{DURATION_SECONDS, LeaseHolder};
 pub(crate) use machine::{Machine, allocatable};

@@ -5,6 +5,9 @@
 //!
 //! Upstream: `pkg/kubelet/util/manager/watch_based_manager.go`.
 
+mod references;
+mod sources;
+
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -19,6 +22,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+pub(crate) use sources::SourceCache;
 
 /// How long the initial sync of an object may take, as the kubelet's.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);

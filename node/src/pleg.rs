@@ -19,8 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cri::Cri;
 use crate::dispatch::Pods;
+use crate::kuberuntime::labels;
+use crate::metrics;
 use crate::pod::spec;
-use crate::{labels, metrics};
 
 /// How often a runtime without events is listed.
 const LIST_PERIOD: Duration = Duration::from_secs(1);

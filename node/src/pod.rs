@@ -12,6 +12,7 @@ mod decide;
 mod effects;
 pub(crate) mod ephemeral;
 mod error;
+pub(crate) mod host_ports;
 mod image_reference;
 mod images;
 mod init;

@@ -6,6 +6,8 @@
 
 mod check;
 mod count;
+mod grpc_health;
+pub(crate) mod http_get;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::pod::spec;
 use check::Outcome;
 use count::Counter;
 
-pub(crate) use count::{BOUNDS, Durations, ProbeCounts, probe_counts};
+pub(crate) use count::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
 /// Which of a container's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

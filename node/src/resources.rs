@@ -1,5 +1,10 @@
-//! Requests and limits of containers, and of pods as a whole, in the kernel's terms: CPU shares and quota, QoS class, OOM score. Pure.
+//! Requests and limits of containers and pods in the kernel's terms: CPU shares and quota, QoS class, OOM score. Pure, except for
+//! `allocation`, which checkpoints them, and `cgroups`, which enforces them.
+//!
+//! Upstream: `pkg/kubelet/cm`, `pkg/kubelet/qos`.
 
+pub(crate) mod allocation;
+pub(crate) mod cgroups;
 mod qos;
 mod sums;
 

@@ -169,8 +169,8 @@ impl Context {
             .find(namespace, pod)
             .ok_or_else(|| not_found("pod does not exist".into()))?;
         let selector = [
-            (crate::labels::POD_UID, spec::uid(&found)),
-            (crate::labels::CONTAINER_NAME, container),
+            (crate::kuberuntime::labels::POD_UID, spec::uid(&found)),
+            (crate::kuberuntime::labels::CONTAINER_NAME, container),
         ];
         let listed = self
             .shared

@@ -19,9 +19,9 @@ use tokio_util::task::TaskTracker;
 
 use super::config::Plugins;
 use super::{Api, Containerd, ctr, remove_state};
-use crate::container_runtime::Runtime;
 use crate::cri::Cri;
 use crate::images::PAUSE_IMAGE;
+use crate::kuberuntime::container_runtime::Runtime;
 
 const IMAGE: &str = "docker.io/library/xebec-example:1";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -18,12 +18,12 @@ use super::machine::{Free, Machine};
 use super::readiness::{self, Grace};
 use super::registration::Registration;
 use super::status::{self, RuntimeView};
+use crate::agent::healthz::STARTUP;
 use crate::api;
 use crate::config::AgentConfig;
 use crate::cri::Cri;
+use crate::cri::runtime_features::{self, RuntimeFeatures};
 use crate::events::Recorder;
-use crate::healthz::STARTUP;
-use crate::runtime_features::{self, RuntimeFeatures};
 
 /// How often the node status is computed, as the kubelet's `nodeStatusUpdateFrequency`.
 pub(crate) const STATUS_UPDATE_PERIOD: Duration = Duration::from_secs(10);

@@ -21,10 +21,10 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::key::{self, NameTaken, NodeKey};
+use crate::agent::tasks::Tasks;
 use crate::config::{AgentConfig, NodeTaint};
 use crate::enroll::settings;
 use crate::error::AgentError;
-use crate::tasks::Tasks;
 use crate::{api, self_fence};
 
 const RETRY: Duration = Duration::from_secs(1);

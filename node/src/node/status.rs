@@ -18,7 +18,7 @@ use super::disk::shortage;
 use super::eviction::{EvictionHard, Resource};
 use super::machine::{Free, Machine, allocatable};
 use crate::config::AgentConfig;
-use crate::runtime_features::{HandlerFeatures, RuntimeFeatures};
+use crate::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
 
 /// The version that the node reports: the Kubernetes that it behaves as, and which agent it is.
 pub(crate) const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));

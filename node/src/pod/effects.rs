@@ -20,10 +20,10 @@ use super::observed::{State, Waiting};
 use super::sandbox::Isolation;
 use super::spec;
 use super::worker::Worker;
-use crate::container_config::{Inputs, container_config, log_path};
-use crate::env::{Sources, environment};
-use crate::pull::ImageRequest;
-use crate::{hooks, logs};
+use crate::images::pull::ImageRequest;
+use crate::kuberuntime::container_config::{Inputs, container_config, log_path};
+use crate::kuberuntime::env::{Sources, environment};
+use crate::kuberuntime::{hooks, logs};
 
 /// Wait before a container that could not be created is tried again, as the kubelet's.
 pub(super) const CREATE_RETRY: SignedDuration = SignedDuration::from_secs(10);
@@ -115,7 +115,7 @@ impl Worker {
     /// The pod's cgroup, objects and volumes.
     async fn prepare(&mut self, pod: &Pod) -> Option<Sources> {
         let fields = self.shared.fields(pod, self.observed.ready_sandbox());
-        let sources = match self.shared.sources(pod).await {
+        let sources = match self.shared.sources.get(pod).await {
             Ok(sources) => sources,
             Err(error) => return self.mount_failed(pod, "FailedMount", error.to_string()),
         };

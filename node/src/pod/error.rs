@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::container_config::NonRootError;
-use crate::env::EnvError;
+use crate::kuberuntime::container_config::NonRootError;
+use crate::kuberuntime::env::EnvError;
 
 /// The message of a `CreateContainerConfigError`.
 #[derive(Debug, thiserror::Error)]

@@ -11,10 +11,10 @@ use super::effects::{CREATE_RETRY, StartError};
 use super::sandbox::Isolation;
 use super::worker::Worker;
 use super::{image_reference, spec};
-use crate::env::Sources;
-use crate::fieldref::quote;
+use crate::images::pull::{ImageRequest, Pull};
+use crate::kuberuntime::env::Sources;
+use crate::kuberuntime::fieldref::quote;
 use crate::metrics;
-use crate::pull::{ImageRequest, Pull};
 use crate::volumes::{ImageSource, ImageVolume};
 
 /// Wait after a first failed pull; the next failures follow the backoff.

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{LifecycleHandler, Pod};
 use super::observed::Container;
 use super::spec;
 use crate::cri::describe;
-use crate::hooks;
+use crate::kuberuntime::hooks;
 use crate::shared::Shared;
 
 /// What is left to a container after a preStop hook used up its time, in seconds.

@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMou
 use super::error::{MountError, RecursiveReadOnlyError};
 use super::images::Images;
 use super::{nested_mounts, spec};
-use crate::container_config::termination_message_path;
-use crate::expand::expand;
-use crate::resolv;
+use crate::kuberuntime::container_config::termination_message_path;
+use crate::kuberuntime::expand::expand;
+use crate::kuberuntime::resolv;
 use crate::volumes::{ImageSource, Mounted, bind_subpath, is_read_only_overlay, share};
 
 /// What mounts are made of.
@@ -285,8 +285,11 @@ fn write_if_changed(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
 
 /// The containers' log directory, which the runtime expects to exist.
 pub(super) fn create_log_directory(pod: &Pod, container: &str) -> std::io::Result<()> {
-    let directory =
-        crate::sandbox_config::log_directory(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+    let directory = crate::kuberuntime::sandbox_config::log_directory(
+        spec::namespace(pod),
+        spec::name(pod),
+        spec::uid(pod),
+    );
     std::fs::create_dir_all(Path::new(&directory).join(container))
 }
 

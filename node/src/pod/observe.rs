@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::observed::{Container, Sandbox, State};
 use crate::cri::Cri;
-use crate::labels;
+use crate::kuberuntime::labels;
 
 /// The exit code of a container that somebody removed while it ran, as the kubelet's.
 const REMOVED_EXIT_CODE: i32 = 137;
@@ -161,7 +161,7 @@ fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
     }
     let policy = status.annotations.get(labels::TERMINATION_MESSAGE_POLICY)?;
     (policy == "FallbackToLogsOnError" && status.exit_code != 0).then(|| {
-        crate::logs::tail_text(
+        crate::kuberuntime::logs::tail_text(
             Path::new(&status.log_path),
             LOG_MESSAGE_LINES,
             LOG_MESSAGE_LIMIT,

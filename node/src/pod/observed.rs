@@ -9,8 +9,8 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::jiff;
 
 use super::backoff::Backoff;
-use crate::allocation::Resources;
-use crate::labels;
+use crate::kuberuntime::labels;
+use crate::resources::allocation::Resources;
 
 /// A container's state in the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

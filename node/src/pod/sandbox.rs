@@ -9,11 +9,12 @@ use kube::Api;
 
 use super::spec;
 use super::worker::Worker;
+use crate::api;
 use crate::cri::describe;
-use crate::resolv::ClusterDns;
-use crate::runtime_features::HandlerFeatures;
-use crate::sandbox_config::{self, SandboxInputs};
-use crate::{api, user_ids};
+use crate::cri::runtime_features::HandlerFeatures;
+use crate::kuberuntime::resolv::ClusterDns;
+use crate::kuberuntime::sandbox_config::{self, SandboxInputs};
+use crate::kuberuntime::user_ids;
 
 /// The same for a pod's sandbox and all its containers.
 #[derive(Debug, Clone)]

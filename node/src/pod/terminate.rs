@@ -11,8 +11,8 @@ use super::kill::{Killer, failure};
 use super::observed::Container;
 use super::spec;
 use super::worker::{Desired, Next, Worker};
-use crate::allocation::with;
 use crate::api;
+use crate::resources::allocation::with;
 
 /// Wait after something could not be cleared away.
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
@@ -243,11 +243,9 @@ impl Worker {
         }
         let uid = spec::uid(pod);
         self.shared.host_ports.remove(uid);
-        self.shared.pod_places.remove(uid);
+        self.shared.tunnel_targets.remove(uid);
         self.shared.allocations.remove(uid);
-        self.shared.config_maps.release(uid);
-        self.shared.secrets.release(uid);
-        self.shared.claims.release(uid);
+        self.shared.sources.unregister(uid);
         self.mounted = None;
         self.shared.cgroups.remove_pod(uid);
         self.shared.update_qos_cgroups();
@@ -301,7 +299,7 @@ impl Worker {
                 tracing::debug!(%error, "failed to remove a stopped sandbox");
             }
         }
-        let logs = crate::sandbox_config::log_directory(
+        let logs = crate::kuberuntime::sandbox_config::log_directory(
             spec::namespace(pod),
             spec::name(pod),
             spec::uid(pod),

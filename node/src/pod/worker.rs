@@ -23,10 +23,9 @@ use super::status_writer::StatusWriter;
 use super::terminate::KillRetry;
 use super::{spec, status};
 use crate::admission::Rejection;
+use crate::images::pull::PullBackoff;
 use crate::metrics;
 use crate::probes::Probes;
-use crate::pull::PullBackoff;
-use crate::references::references;
 use crate::self_fence;
 use crate::shared::Shared;
 use crate::volumes::Mounted;
@@ -242,7 +241,7 @@ impl Worker {
             return Next::Wait(Some(now + RUNTIME_RETRY));
         }
         let pod = &self.allocate(pod);
-        self.hold_references(pod);
+        self.shared.sources.register(pod, &self.wakers.objects);
         let end = self.end_of(pod, now);
         if let Some((at, reason, message)) = end
             && at <= now
@@ -260,7 +259,7 @@ impl Worker {
         }
         let sandbox = self.observed.ready_sandbox().cloned();
         self.shared.host_ports.set(pod, sandbox.as_ref());
-        self.shared.pod_places.set(pod, sandbox.as_ref());
+        self.shared.tunnel_targets.set(pod, sandbox.as_ref());
         let pod_ip = self
             .shared
             .fields(pod, sandbox.as_ref())
@@ -381,20 +380,6 @@ impl Worker {
         self.observed
             .waiting
             .retain(|name, _| !running.contains(name));
-    }
-
-    fn hold_references(&self, pod: &Pod) {
-        let found = references(pod);
-        let (uid, namespace) = (spec::uid(pod), spec::namespace(pod));
-        self.shared
-            .config_maps
-            .hold(uid, namespace, &found.config_maps, &self.wakers.objects);
-        self.shared
-            .secrets
-            .hold(uid, namespace, &found.secrets, &self.wakers.objects);
-        self.shared
-            .claims
-            .hold(uid, namespace, &found.claims, &self.wakers.objects);
     }
 
     /// Records that a volume or the sandbox failed, and waits longer each time.

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::cri::Cri;
-use crate::http_get::{self, Target};
+use crate::probes::http_get::{self, Target};
 
 /// How probes name themselves to the container.
 const USER_AGENT: &str = "kube-probe/1.36";
@@ -124,7 +124,12 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
 }
 
 async fn grpc(host: &str, port: u16, service: String, limit: Duration) -> Outcome {
-    match tokio::time::timeout(limit, crate::grpc_health::check(host, port, service)).await {
+    match tokio::time::timeout(
+        limit,
+        crate::probes::grpc_health::check(host, port, service),
+    )
+    .await
+    {
         Ok(Ok(true)) => Outcome::Success,
         Ok(Ok(false)) => {
             Outcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())

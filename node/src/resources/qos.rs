@@ -1,77 +1,20 @@
 //! Quality of service: the class that the API shows and the cgroup tree follows, and whom the kernel kills first in need. Pure.
 
-use std::collections::BTreeMap;
+use component_helpers::{QosClass, pod_qos};
+use corev1_helpers::TypedPod;
+use corev1_helpers::quantity::value;
+use k8s_openapi::api::core::v1::{Container, Pod};
 
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
-
-use super::sums::{amount, requested_as_a_whole, requested_by_containers};
-use super::{get, request};
+use super::request;
+use super::sums::{requested_as_a_whole, requested_by_containers};
 use crate::pod::spec;
-use crate::quantity::value;
 
 /// The score of what is killed last.
 const LAST: i64 = -997;
 
-/// Quality of service, by which the kernel kills in need.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum QosClass {
-    Guaranteed,
-    Burstable,
-    BestEffort,
-}
-
-impl QosClass {
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            QosClass::Guaranteed => "Guaranteed",
-            QosClass::Burstable => "Burstable",
-            QosClass::BestEffort => "BestEffort",
-        }
-    }
-}
-
-/// The class that the API shows and the cgroup tree follows.
+/// The class that the API shows and that decides the pod's cgroup parent.
 pub(crate) fn qos_class(pod: &Pod) -> QosClass {
-    match pod.status.as_ref().and_then(|s| s.qos_class.as_deref()) {
-        Some("Guaranteed") => QosClass::Guaranteed,
-        Some("Burstable") => QosClass::Burstable,
-        Some(_) => QosClass::BestEffort,
-        None => computed(pod),
-    }
-}
-
-/// By the pod's own resources, else by those of its containers: Guaranteed is who asks for all that it may use.
-fn computed(pod: &Pod) -> QosClass {
-    let whole = pod.spec.as_ref().and_then(|s| s.resources.as_ref());
-    let all: Vec<&ResourceRequirements> = match whole {
-        Some(whole) => vec![whole],
-        None => spec::all_containers(pod)
-            .filter_map(|c| c.resources.as_ref())
-            .collect(),
-    };
-    let holders = whole.map_or(spec::all_containers(pod).count(), |_| 1);
-    let mut asked: BTreeMap<&str, i64> = BTreeMap::new();
-    let mut limited = asked.clone();
-    let mut guaranteed = all.len() == holders;
-    for resources in all {
-        for name in ["cpu", "memory"] {
-            let limit = get(&resources.limits, name).map_or(0, |q| amount(name, &q));
-            let request = get(&resources.requests, name).map_or(limit, |q| amount(name, &q));
-            guaranteed &= limit > 0;
-            for (sums, more) in [(&mut asked, request), (&mut limited, limit)] {
-                let sum = sums.entry(name).or_default();
-                *sum = sum.saturating_add(more);
-            }
-        }
-    }
-    let nothing = |sums: &BTreeMap<&str, i64>| sums.values().all(|sum| *sum == 0);
-    if nothing(&asked) && nothing(&limited) {
-        QosClass::BestEffort
-    } else if guaranteed && asked == limited {
-        QosClass::Guaranteed
-    } else {
-        QosClass::Burstable
-    }
+    pod_qos(&TypedPod::defaulted(pod))
 }
 
 /// How readily the kernel kills the container when memory runs out.

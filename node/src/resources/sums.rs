@@ -1,13 +1,15 @@
 //! What a pod as a whole asks for and may use: amounts of its own (KEP-2837), else those of its containers together. Pure.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use component_helpers::resource::{
+    Field, Options, PodView, ResourceList, aggregate_containers, is_pod_level, pod_total,
+};
+use corev1_helpers::TypedPod;
+use corev1_helpers::quantity::{milli, value};
+use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::{limit, request};
+use super::limit;
 use crate::pod::spec;
-use crate::quantity::{milli, value};
 
 /// Thousandths of CPU, else whole units.
 pub(crate) fn amount(name: &str, quantity: &Quantity) -> i64 {
@@ -18,81 +20,67 @@ pub(crate) fn amount(name: &str, quantity: &Quantity) -> i64 {
     }
 }
 
-/// The most that containers have at a time, and whether each has some. Sidecars run on beside what follows them (KEP-753).
-fn together(pod: &Pod, one: impl Fn(&Container) -> i64) -> (i64, bool) {
-    let (mut running, mut each) = (0i64, true);
-    for container in spec::containers(pod) {
-        let own = one(container);
-        each &= own > 0;
-        running = running.saturating_add(own);
-    }
-    let (mut sidecars, mut most) = (0i64, 0);
-    for container in spec::init_containers(pod) {
-        let own = one(container);
-        let now = sidecars.saturating_add(own);
-        if spec::is_sidecar(container) {
-            running = running.saturating_add(own);
-            sidecars = now;
-        }
-        each &= now > 0;
-        most = now.max(most);
-    }
-    (running.max(most), each)
+/// [`amount`] of a resource in a list.
+fn amount_in(list: &ResourceList, name: &str) -> Option<i64> {
+    let quantity = list.get(name)?;
+    Some(if name == "cpu" {
+        quantity.milli_value()
+    } else {
+        quantity.value()
+    })
 }
 
-/// An amount that the pod has as a whole, if resources of this name can be had so.
-fn of_pod(
-    pod: &Pod,
-    list: fn(&ResourceRequirements) -> &Option<BTreeMap<String, Quantity>>,
-    name: &str,
-) -> Option<i64> {
-    if !matches!(name, "cpu" | "memory") && !name.starts_with("hugepages-") {
-        return None;
-    }
-    let resources = pod.spec.as_ref()?.resources.as_ref()?;
-    Some(amount(name, list(resources).as_ref()?.get(name)?))
+/// A pod-level request or limit, if the resource can have one.
+fn pod_level(pod: &Pod, field: Field, name: &str) -> Option<i64> {
+    let list = TypedPod::defaulted(pod).pod_level(field)?;
+    amount_in(&list, name).filter(|_| is_pod_level(name))
 }
 
-/// What the runtime itself needs for the pod, by its RuntimeClass.
-fn overhead(pod: &Pod, name: &str) -> i64 {
-    let overhead = pod.spec.as_ref().and_then(|s| s.overhead.as_ref());
-    let found = overhead.and_then(|o| o.get(name));
-    found.map_or(0, |q| amount(name, q))
-}
-
-/// What the containers ask for together.
+/// What the containers request together.
 pub(super) fn requested_by_containers(pod: &Pod, name: &str) -> i64 {
-    together(pod, |c| request(c, name).map_or(0, |q| amount(name, &q))).0
+    let sum = aggregate_containers(
+        &TypedPod::defaulted(pod),
+        Field::Requests,
+        Options::default(),
+    );
+    amount_in(&sum, name).unwrap_or(0)
 }
 
-/// What the pod asks for as a whole, if it does.
+/// The pod-level request, if there is one.
 pub(super) fn requested_as_a_whole(pod: &Pod, name: &str) -> Option<i64> {
-    of_pod(pod, |r| &r.requests, name)
+    pod_level(pod, Field::Requests, name)
 }
 
-/// What the pod may use as a whole; 0 for no limit of its own.
+/// The pod-level limit; 0 if there is none.
 pub(crate) fn limit_as_a_whole(pod: &Pod, name: &str) -> i64 {
-    of_pod(pod, |r| &r.limits, name).unwrap_or(0)
+    pod_level(pod, Field::Limits, name).unwrap_or(0)
 }
 
 /// What the node must have for the pod.
 pub(crate) fn requested(pod: &Pod, name: &str) -> i64 {
-    let whole = requested_as_a_whole(pod, name);
-    let sum = whole.unwrap_or_else(|| requested_by_containers(pod, name));
-    sum.saturating_add(overhead(pod, name))
+    let total = pod_total(
+        &TypedPod::defaulted(pod),
+        Field::Requests,
+        Options::default(),
+    );
+    amount_in(&total, name).unwrap_or(0)
+}
+
+/// Whether every container has a limit. An init container needs none after a sidecar that has one, as in the kubelet.
+fn all_containers_limited(pod: &Pod, name: &str) -> bool {
+    let has_limit = |c: &Container| limit(c, name).is_some_and(|q| amount(name, &q) > 0);
+    let init = spec::init_containers(pod).iter();
+    let init = init.take_while(|c| !(spec::is_sidecar(c) && has_limit(c)));
+    spec::containers(pod).iter().chain(init).all(has_limit)
 }
 
 /// What the pod may use; 0 if there is no limit for all of it.
 fn limited(pod: &Pod, name: &str) -> i64 {
-    let (sum, each) = together(pod, |c| limit(c, name).map_or(0, |q| amount(name, &q)));
-    let limit = match limit_as_a_whole(pod, name) {
-        0 if each => sum,
-        whole => whole,
-    };
-    if limit == 0 {
+    if limit_as_a_whole(pod, name) == 0 && !all_containers_limited(pod, name) {
         return 0;
     }
-    limit.saturating_add(overhead(pod, name))
+    let total = pod_total(&TypedPod::new(pod), Field::Limits, Options::default());
+    amount_in(&total, name).unwrap_or(0)
 }
 
 /// What a whole pod asks for and may use, as its cgroup has it: millicores and bytes. A limit is 0 where there is none.

@@ -104,7 +104,7 @@ impl Access {
             ..Default::default()
         };
         // Anybody can send tokens: the cluster is not to be asked about all of them at once.
-        let _place = self.reviews.acquire().await;
+        let _permit = self.reviews.acquire().await;
         let api: Api<TokenReview> = Api::all(self.client.clone());
         let status = api
             .create(&PostParams::default(), &review)

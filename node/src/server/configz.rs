@@ -12,9 +12,10 @@ use k8s_openapi::jiff;
 use serde_json::{Map, Value, json};
 
 use super::{Context, auth};
-use crate::cgroups::Driver;
 use crate::config::{AgentConfig, Pem};
-use crate::{cri, log_rotation, node};
+use crate::kuberuntime::log_rotation;
+use crate::resources::cgroups::Driver;
+use crate::{cri, node};
 
 /// Handles `GET /configz`.
 pub(super) async fn handle(State(context): State<Context>) -> Json<Value> {
@@ -103,7 +104,10 @@ fn pods(config: &AgentConfig, driver: Driver) -> Vec<(&'static str, Value)> {
                     .collect::<Vec<_>>()
             ),
         ),
-        ("nodeStatusUpdateFrequency", json!(time(node::LOOK_PERIOD))),
+        (
+            "nodeStatusUpdateFrequency",
+            json!(time(node::STATUS_UPDATE_PERIOD)),
+        ),
         (
             "nodeStatusReportFrequency",
             json!(format_duration(node::REPORT_PERIOD)),

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::containerd::DirWatch;
 use crate::cri::Cri;
 use crate::dispatch::Pods;
-use crate::logs::{Entry, parse};
+use crate::kuberuntime::logs::{Entry, parse};
 
 /// Bytes read at a time.
 const CHUNK: usize = 64 * 1024;

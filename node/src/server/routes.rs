@@ -36,7 +36,7 @@ pub(super) fn readable() -> Vec<Route<Context>> {
 }
 
 async fn healthz(State(context): State<Context>, uri: Uri) -> (StatusCode, String) {
-    crate::healthz::respond(&context.shared.config.health, &uri)
+    crate::agent::healthz::respond(&context.shared.config.health, &uri)
 }
 
 /// The routes that reach into pods or expose sensitive data.

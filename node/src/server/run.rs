@@ -30,7 +30,7 @@ pub(super) async fn handle(
         Ok(id) => id,
         Err(response) => return *response,
     };
-    let _place = match context.limits.run() {
+    let _permit = match context.limits.run() {
         Ok(permit) => permit,
         Err(response) => return *response,
     };

@@ -24,8 +24,8 @@ use k8s_openapi::jiff;
 use serde_json::{Value, json};
 
 use super::{Context, error_response};
-use crate::cgroups::Driver;
-use crate::sandbox_config::log_directory;
+use crate::kuberuntime::sandbox_config::log_directory;
+use crate::resources::cgroups::Driver;
 use group::{Group, Memory};
 use host::{Filesystem, HostMemory, Interface};
 use samples::{NODE, Rate, Sample};

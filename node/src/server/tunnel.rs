@@ -142,7 +142,7 @@ async fn port_forward_url(
         ))
     };
     let found = context.pods.find(namespace, pod).ok_or_else(not_found)?;
-    let selector = [(crate::labels::POD_UID, spec::uid(&found))];
+    let selector = [(crate::kuberuntime::labels::POD_UID, spec::uid(&found))];
     let sandboxes = context
         .shared
         .cri

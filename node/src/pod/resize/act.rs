@@ -10,9 +10,9 @@ use k8s_openapi::jiff;
 use super::super::spec;
 use super::super::worker::Worker;
 use super::{IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, outdated};
-use crate::allocation::with;
-use crate::container_resources::linux_resources;
-use crate::labels;
+use crate::kuberuntime::container_resources::linux_resources;
+use crate::kuberuntime::labels;
+use crate::resources::allocation::with;
 use crate::resources::pod_resources;
 
 /// Wait before resources that could not be set are tried again.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::text::{Kind, Text, count};
-use crate::probes::{BOUNDS, Durations, ProbeCounts, probe_counts};
+use crate::probes::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
 /// The whole page.
 pub(super) fn page() -> String {
@@ -62,7 +62,7 @@ fn durations(text: &mut Text, counts: &[ProbeCounts]) {
         ];
         text.series(&sum, &labels, times.sum.as_secs_f64(), None);
         text.series(&total, &labels, count(times.count), None);
-        let bounds = BOUNDS.iter().map(ToString::to_string);
+        let bounds = BUCKETS.iter().map(ToString::to_string);
         let within = bounds.zip(times.within);
         for (bound, value) in within.chain([("+Inf".to_owned(), times.count)]) {
             let labels = [&labels[..], &[("le", bound.as_str())]].concat();

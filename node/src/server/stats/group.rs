@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use super::pressure::Pressure;
-use crate::cgroups::Cgroups;
+use crate::resources::cgroups::Cgroups;
 
 /// Limits from here on are none: version 1 writes the largest number that it has, rounded to pages.
 const UNLIMITED: u64 = 1 << 62;

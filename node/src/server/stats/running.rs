@@ -9,7 +9,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1;
 
 use super::group::Group;
-use crate::labels;
+use crate::kuberuntime::labels;
 use crate::pod::spec;
 use crate::server::Context;
 
@@ -168,7 +168,8 @@ mod tests {
             container("main-old", "old", "main", true),
             container("main-gone", "gone", "main", true),
         ];
-        let cgroups = crate::cgroups::Cgroups::detect(crate::cgroups::Driver::Cgroupfs);
+        let cgroups =
+            crate::resources::cgroups::Cgroups::detect(crate::resources::cgroups::Driver::Cgroupfs);
         let pods = arrange(&known, sandboxes, &containers, |pod| {
             Group::new(&cgroups, spec::uid(pod))
         });

@@ -1,0 +1,222 @@
+//! The one place where the agent's parts meet: built from the configuration, started in order, ended together.
+//!
+//! The container runtime, the pod network, the service proxy and DNS start at once, from what is on the disk: they need no master,
+//! and none waits for another. Only `pods` waits, for the runtime and for the node's registration (docs/nodes.md).
+//!
+//! Upstream: `cmd/kubelet/app/server.go`.
+
+pub(crate) mod healthz;
+mod network;
+mod pods;
+pub(crate) mod tasks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use node_network::ServiceCache;
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{self, Servers};
+use crate::config::AgentConfig;
+use crate::cri::runtime_features;
+use crate::enroll::{ClusterSettings, Enrolled};
+use crate::error::AgentError;
+use crate::events::Recorder;
+use crate::kuberuntime::container_runtime::Runtime;
+use crate::node::kernel_settings;
+use crate::node::{Heartbeat, LeaseHolder, Machine, Registrar, probe_disk};
+use crate::pod::host_ports::HostPorts;
+use crate::self_fence::Contact;
+use crate::{known_servers, server};
+use healthz::serve_healthz;
+use tasks::{Outcome, Tasks};
+
+/// How long the agent's tasks may take to end.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the node agent until `shutdown`. Containers keep running when it ends: the next start takes them over.
+///
+/// A node that is `enrolled` gets its settings from the cluster and renews its certificates, and its caller serves `/healthz`
+/// ([`serve_healthz`]), having had more to wait for. Any other is a master's own, which does these things for it.
+#[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
+pub fn run(
+    config: AgentConfig,
+    enrolled: Option<Enrolled>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), AgentError>> {
+    Box::pin(async move {
+        let stop = shutdown.child_token();
+        let _guard = stop.clone().drop_guard();
+        let port = enrolled.as_ref().map_or(config.healthz_port, |_| 0);
+        let healthz = serve_healthz(port, config.health.clone(), stop.clone()).await?;
+        let mut outcome = Ok(());
+        while outcome.is_ok() && !stop.is_cancelled() {
+            outcome = run_once(config.clone(), enrolled.as_ref(), stop.child_token()).await;
+        }
+        stop.cancel();
+        // The port is free when this returns.
+        let _ = healthz.await;
+        outcome
+    })
+}
+
+/// Returns at `stop`, with an error, or because the agent must start again: its settings or its Node are others.
+async fn run_once(
+    mut config: AgentConfig,
+    enrolled: Option<&Enrolled>,
+    stop: CancellationToken,
+) -> Outcome {
+    let (tasks, mut ended) = Tasks::new(config.health.clone(), stop.clone());
+    let run = async {
+        let mut joined = None;
+        if let Some(enrolled) = enrolled {
+            let settings = enrolled.settings().await?;
+            settings.apply_to(&mut config);
+            joined = Some((enrolled, settings));
+        }
+        let listeners = server::bind(&config).await?;
+        let agent = Agent::start(config, joined, tasks.clone())?;
+        pods::start(&agent, listeners).await;
+        std::future::pending::<Outcome>().await
+    };
+    let outcome = tokio::select! {
+        outcome = run => outcome,
+        Some(outcome) = ended.recv() => outcome,
+        () = stop.cancelled() => Ok(()),
+    };
+    stop.cancel();
+    tasks.tracker.close();
+    let ended = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.tracker.wait()).await;
+    if ended.is_err() {
+        tracing::warn!("some of the node agent's tasks did not stop in time");
+    }
+    outcome
+}
+
+/// The parts that run from the first moment on.
+struct Agent {
+    config: Arc<AgentConfig>,
+    tasks: Tasks,
+    client: kube::Client,
+    servers: Servers,
+    machine: Machine,
+    runtime: Runtime,
+    runtime_features: runtime_features::SharedFeatures,
+    recorder: Recorder,
+    registrar: Arc<Registrar>,
+    services: Arc<ServiceCache>,
+    host_ports: Arc<HostPorts>,
+    contact: Option<Contact>,
+}
+
+impl Agent {
+    fn start(
+        config: AgentConfig,
+        joined: Option<(&Enrolled, ClusterSettings)>,
+        tasks: Tasks,
+    ) -> Result<Agent, AgentError> {
+        let config = Arc::new(config);
+        let (ca, identity) = (config.server_ca.clone(), config.client_identity.clone());
+        let (client, servers) = api::client(&config.servers, ca, identity)?;
+        // Whoever writes there first reports a failure, and tries again.
+        let _ = std::fs::create_dir_all(&config.data_dir);
+        kernel_settings::apply();
+        crate::halt::save_dns_address(&config);
+        let machine = Machine::read(&config.data_dir);
+        let registrar = Registrar::new(
+            client.clone(),
+            config.clone(),
+            machine.architecture,
+            joined.is_none(),
+        );
+        let (host_ports, host_ports_now) = HostPorts::new();
+        let agent = Agent {
+            runtime: Runtime::new(&config)?,
+            runtime_features: runtime_features::SharedFeatures::default(),
+            recorder: Recorder::start(client.clone(), &config.node_name, &tasks),
+            registrar: Arc::new(registrar),
+            services: Arc::new(ServiceCache::empty()),
+            host_ports: Arc::new(host_ports),
+            contact: config.self_fence.then(Contact::new),
+            config,
+            tasks,
+            client,
+            servers,
+            machine,
+        };
+        let (tracker, stop) = (&agent.tasks.tracker, &agent.tasks.stop);
+        agent.runtime.spawn_tasks(tracker, stop);
+        agent
+            .tasks
+            .keep("sysctls-task", (), |()| kernel_settings::keep());
+        network::start(&agent, host_ports_now);
+        agent.start_node();
+        let kept = joined.as_ref().map(|(enrolled, _)| enrolled.servers_file());
+        let known = (agent.services.clone(), agent.servers.clone(), kept);
+        agent
+            .tasks
+            .keep("servers-watch", known, |(services, servers, kept)| {
+                known_servers::watch(services, servers, kept)
+            });
+        if let Some((enrolled, settings)) = joined {
+            agent.start_enrolled(enrolled, settings);
+        }
+        Ok(agent)
+    }
+
+    /// Starts what keeps the Node, its status and its Lease true.
+    fn start_node(&self) {
+        let (config, tasks) = (&self.config, &self.tasks);
+        tasks.keep("disk-task", config.clone(), probe_disk);
+        let registrar = (self.registrar.clone(), tasks.clone());
+        tasks.keep("node-watch", registrar, |(registrar, tasks)| {
+            registrar.run(tasks)
+        });
+        let lease = LeaseHolder {
+            client: self.client.clone(),
+            servers: self.servers.clone(),
+            name: config.node_name.clone(),
+            registration: self.registrar.state.subscribe(),
+            contact: self.contact.clone(),
+            check: api::check(&config.health),
+        };
+        tasks.keep("node-lease", lease, LeaseHolder::run);
+        let heartbeat = Heartbeat {
+            client: self.client.clone(),
+            config: config.clone(),
+            machine: self.machine.clone(),
+            cri: self.runtime.cri.clone(),
+            recorder: self.recorder.clone(),
+            runtime_features: self.runtime_features.clone(),
+            registration: self.registrar.state.subscribe(),
+        };
+        tasks.keep("node-status", heartbeat, Heartbeat::run);
+    }
+
+    /// Starts what keeps the certificates and settings of a node that joined by a token.
+    fn start_enrolled(&self, enrolled: &Enrolled, settings: ClusterSettings) {
+        let tasks = &self.tasks;
+        let state = (enrolled.clone(), self.client.clone(), tasks.clone());
+        let (servers, registrar) = (self.servers.clone(), self.registrar.clone());
+        tasks.keep(
+            "join-task",
+            state.clone(),
+            move |(enrolled, client, tasks)| enrolled.keep_joined(client, servers.clone(), tasks),
+        );
+        tasks.keep(
+            "settings-watch",
+            state.clone(),
+            move |(enrolled, client, tasks)| {
+                enrolled.follow_settings(client, settings.clone(), tasks)
+            },
+        );
+        tasks.keep("renewal-task", state, move |(enrolled, client, _)| {
+            let registrar = registrar.clone();
+            async move {
+                registrar.registered().await;
+                enrolled.keep_renewed(client).await;
+            }
+        });
+    }
+}

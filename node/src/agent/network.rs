@@ -1,0 +1,73 @@
+//! Connects the crate `node-network` to the agent: its configuration, the container runtime, host ports, Events and metrics.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use node_network::{Config, HostPort, Network, NodeAgent};
+use tokio::sync::watch;
+
+use super::Agent;
+use crate::cri::Cri;
+use crate::events::Recorder;
+use crate::metrics;
+use crate::pod::host_ports::HostPorts;
+
+struct Callbacks {
+    cri: Cri,
+    recorder: Recorder,
+    host_ports: Arc<HostPorts>,
+}
+
+#[async_trait::async_trait]
+impl NodeAgent for Callbacks {
+    async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+        Ok(self.cri.update_pod_cidr(pod_cidr).await?)
+    }
+
+    fn set_dns_redirects(&self, redirects: Vec<HostPort>) {
+        self.host_ports.lead("cluster DNS", redirects);
+    }
+
+    fn record_service_warning(
+        &self,
+        service: &(String, String),
+        reason: &'static str,
+        message: String,
+    ) {
+        self.recorder.service(service, reason, message);
+    }
+
+    fn observe_proxy_sync(&self, duration: Duration) {
+        metrics::proxy_synced(duration);
+    }
+}
+
+/// Starts the network's tasks among the agent's.
+pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
+    let config = &agent.config;
+    let network = Network {
+        config: Config {
+            node_name: config.node_name.clone(),
+            agent_dir: config.data_dir.clone(),
+            cluster_cidr: config.cluster_cidr.clone(),
+            service_cidr: config.service_cidr.clone(),
+            cluster_dns: config.cluster_dns,
+            cluster_domain: config.cluster_domain.clone(),
+            pod_network: config.container_runtime_endpoint.is_none(),
+            proxy_mode: config.proxy_mode,
+            proxy_healthz_port: config.proxy_healthz_port,
+        },
+        client: agent.client.clone(),
+        health: config.health.clone(),
+        agent: Arc::new(Callbacks {
+            cri: agent.runtime.cri.clone(),
+            recorder: agent.recorder.clone(),
+            host_ports: agent.host_ports.clone(),
+        }),
+        local_node: agent.registrar.own.subscribe(),
+        services: agent.services.clone(),
+        host_ports,
+    };
+    node_network::start(&agent.tasks.tracker, network, &agent.tasks.stop);
+}
