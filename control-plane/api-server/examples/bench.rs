@@ -7,17 +7,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use admission::DefaultTolerations;
 use api_client::{Backend, Call, RawEvent, User, Verb};
 use api_machinery::Status;
 use api_server::{
-    ApiServer, Authenticator, Authorizer, Config, Decision, DefaultTolerations, Impersonation,
-    MemoryStore, PeerCertificates, Pki, PkiConfig, PkiError, RequestInfo, Security, SecurityConfig,
-    SecurityParts, Settings, UserInfo,
+    ApiServer, Config, MemoryStore, Security, SecurityConfig, SecurityParts, Settings,
 };
 use async_trait::async_trait;
+use auth::{
+    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
+};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::HeaderMap;
+use pki::{Pki, PkiConfig, PkiError};
 
 /// ConfigMaps that are written and read.
 const OBJECTS: usize = 10_000;
@@ -164,7 +167,7 @@ fn config(parts: SecurityParts) -> Config {
     }
 }
 
-/// Updates that many watchers follow.
+/// Updates that many watchers receive.
 async fn fan_out(
     backend: &Arc<dyn Backend>,
     object: &impl Fn(usize, &str) -> String,

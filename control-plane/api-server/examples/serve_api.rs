@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use api_machinery::Status;
-use api_server::{
-    ApiServer, Authenticator, Authorizer, Config, Decision, Impersonation, MemoryStore,
-    PeerCertificates, RequestInfo, Security, Settings, UserInfo,
-};
+use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
 use async_trait::async_trait;
+use auth::{
+    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
+};
 use http::HeaderMap;
 
 struct Everyone;

@@ -1,8 +1,10 @@
 //! The audit log: who did what when, one line of JSON (`audit.k8s.io/v1` Event) for each stage of a request that the
 //! policy asks for.
 //!
-//! `policy` decides from what is known when a request's sender is; `record` follows one request; `event` is the line;
+//! `policy` decides from what is known when a request's sender is; `record` tracks one request; `event` is the line;
 //! `log` writes. Requests never wait for the disk: lines go through a bounded queue, and what does not fit is counted.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/audit`.
 
 mod event;
 mod log;
@@ -12,15 +14,15 @@ mod record;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use auth::{RequestInfo, UserInfo};
 use prometheus_client::metrics::counter::Counter;
-
-use crate::identity::UserInfo;
-use crate::request::RequestInfo;
 
 pub(crate) use record::{Received, Record};
 
 use log::Log;
+pub(crate) use log::LogWriter;
 use policy::Policy;
+pub use policy::PolicyError;
 
 /// Where the audit log goes, and what is in it. The defaults are kube-apiserver's, but that it is on.
 #[derive(Clone, Debug)]
@@ -40,14 +42,14 @@ pub struct AuditConfig {
 /// Why there can be no audit log.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
-    #[error("the audit policy {} cannot be read: {source}", path.display())]
+    #[error("failed to read audit policy {}: {source}", path.display())]
     Read {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("the audit policy {}: {reason}", path.display())]
-    Policy { path: PathBuf, reason: String },
-    #[error("the audit log {} cannot be written: {source}", path.display())]
+    #[error("invalid audit policy {}: {source}", path.display())]
+    Policy { path: PathBuf, source: PolicyError },
+    #[error("failed to write audit log {}: {source}", path.display())]
     Write {
         path: PathBuf,
         source: std::io::Error,
@@ -67,24 +69,31 @@ pub(crate) struct Auditor(Arc<Shared>);
 
 struct Shared {
     policy: Policy,
-    /// Whether callers in this process (scheduler, controllers) are judged by the policy too.
+    /// Whether callers in this process (scheduler, controllers) are subject to the policy too.
     in_process: bool,
     log: Log,
 }
 
 impl Auditor {
+    /// Nothing is written until the caller runs the writer.
+    ///
     /// # Errors
     /// When the policy or the log's file cannot be used.
-    pub fn start(config: &AuditConfig, counters: AuditCounters) -> Result<Self, AuditError> {
+    pub fn open(
+        config: &AuditConfig,
+        counters: AuditCounters,
+    ) -> Result<(Self, LogWriter), AuditError> {
         let policy = match &config.policy_file {
             Some(path) => Policy::load(path)?,
             None => Policy::standard(),
         };
-        Ok(Self(Arc::new(Shared {
+        let (log, writer) = Log::open(config, counters)?;
+        let shared = Shared {
             policy,
             in_process: config.policy_file.is_some(),
-            log: Log::start(config, counters)?,
-        })))
+            log,
+        };
+        Ok((Self(Arc::new(shared)), writer))
     }
 
     /// Begins the record of a request, if the policy wants one. `user` is who was authenticated; none if nobody was.
@@ -97,10 +106,10 @@ impl Auditor {
         if received.in_process && !self.0.in_process {
             return None;
         }
-        let wanted = self.0.policy.judge(user.map(Arc::as_ref), info)?;
+        let audit_config = self.0.policy.evaluate(user.map(Arc::as_ref), info)?;
         Some(Box::new(Record::new(
             self.0.log.clone(),
-            wanted,
+            audit_config,
             user,
             info,
             received,

@@ -1,114 +1,56 @@
 //! api-server: the Kubernetes API over a revisioned store.
 //!
-//! One pipeline serves every kind: parse the URL, authenticate, limit, authorize, find the kind in the table, run the
-//! verb. It knows the store only as the [`Store`] trait and neighbours in the process only as `api_client::Backend`.
+//! One pipeline serves every kind: parse the URL, authenticate, authorize, wait for a seat, find the resource in the registry,
+//! run the verb. It knows the store only as the [`Store`] trait and neighbours in the process only as `api_client::Backend`.
+//!
+//! # Layers
+//!
+//! Lowest first. A module imports only those before it; the `tidy` test checks that.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `storage` | the [`Store`] trait, encryption at rest, the watch cache, selectors, compaction |
+//! | `registry` | the resources that are served, built in or from CRDs, with types and conversion |
+//! | `endpoints` | request and response, bodies, options, content negotiation, decoding and encoding |
+//! | `audit` | audit policy and log |
+//! | `proxy` | forwarding of a request to an agent, a pod or a Service |
+//! | `aggregator` | APIServices: proxying, discovery, availability |
+//! | `metrics` | the server's Prometheus metrics |
+//! | `handlers` | verbs, subresources, the admission chain, non-resource paths |
+//! | `pipeline` | the filters that every request passes |
+//! | `loopback` | the API for callers in the process |
+//! | `controllers` | bootstrap objects, the CRD controller |
+//! | `server` | configuration, listener, start and shutdown |
+//!
+//! Upstream: `staging/src/k8s.io/apiserver`, `pkg/controlplane`.
 
-mod admission;
-mod aggregation;
-mod allocation;
-mod answer;
+mod aggregator;
 mod audit;
-mod authn;
-mod authz;
-mod backend;
-mod body;
-mod bootstrap;
-mod cache;
-mod chain;
-mod compaction;
-mod compression;
-mod conditions;
-mod config;
-mod conversion;
-mod core;
-mod deadline;
-mod decoding;
-mod definitions;
-mod encryption;
-mod errors;
-mod expressions;
-mod figures;
-mod flow;
-mod forms;
-mod forward;
-mod heavy;
-mod identity;
-mod listener;
-mod memory;
+mod controllers;
+mod endpoints;
+mod handlers;
+mod loopback;
 mod metrics;
-mod negotiate;
-mod nonresource;
-mod notes;
-mod options;
-mod ownership;
 mod pipeline;
-mod pki;
-mod plugin;
-mod prepare;
-mod prepared;
-mod protobuf;
-mod rbac;
-mod reach;
-mod readiness;
-mod references;
-mod render;
-mod request;
-mod resource;
-mod reviews;
-mod rules;
-mod scope;
-mod security;
-mod selection;
-mod served;
+mod proxy;
+mod registry;
 mod server;
-mod store;
-mod strategy;
-mod subresources;
-mod table;
+mod storage;
 #[cfg(test)]
 mod testing;
-mod tokens;
-mod ttl;
-mod types;
-mod uid;
-mod verbs;
-mod virtuals;
-mod warnings;
-mod webhook;
-mod websocket;
-mod write;
-mod yaml;
 
-#[doc(hidden)]
-pub use admission::resource_quota;
-pub use admission::{DefaultTolerations, keep_quotas};
-pub use aggregation::Availability;
-pub use audit::{AuditConfig, AuditError};
-pub use config::{Config, Document, Inside, Security, Settings};
-pub use encryption::{ENCRYPTION_KEY_FILE, EncryptionError};
-pub use identity::{
-    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, UserInfo, Verdict,
-};
-#[doc(hidden)]
-pub use memory::MemoryStore;
-pub use metrics::AdmissionMetrics;
-pub use pki::{
-    CA_RETIRED, CertificateUsage, CsrSummary, KeyPairFiles, KeyPairPem, NodeIdentity, Pki,
-    PkiConfig, PkiError, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStatus,
-    RotationStep, SignRequest, Signer, StoreTls, certificates, kubeconfig, parse_csr, rotate,
-};
-pub use plugin::{
-    Admission, Attributes, Extension, ExtensionRequest, Forms, ObjectReader, Operation,
-    VirtualRequest, VirtualResource,
-};
-pub use rbac::aggregate_cluster_roles;
-pub use readiness::quorum_check;
-pub use request::RequestInfo;
-pub use rules::Rules;
-pub use security::{SecurityConfig, SecurityParts, ensure_security_objects};
+pub use aggregator::Availability;
+pub use audit::{AuditConfig, AuditError, PolicyError};
+pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
+pub use handlers::{Document, Settings};
+pub use server::config::{Config, Inside, Security};
+pub use server::security::{SecurityConfig, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};
-pub use store::{
+pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError};
+#[doc(hidden)]
+pub use storage::memory::MemoryStore;
+pub use storage::readiness::quorum_check;
+pub use storage::store::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
     Txn, TxnResult, WatchBatch,
 };
-pub use tokens::{AccountToken, KeyError, TokenKeys};

@@ -1,11 +1,11 @@
 //! The API server's own metrics, under Kubernetes' names.
-
-mod admission;
-mod aggregation;
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/metrics`.
 
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
+use admission::AdmissionMetrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -13,11 +13,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use crate::aggregator::AggregatorMetrics;
 use crate::audit::AuditCounters;
-
-pub use admission::AdmissionMetrics;
-pub(crate) use admission::WebhookCall;
-pub(crate) use aggregation::AggregationMetrics;
 
 /// Upper bounds of the latency histogram, in seconds.
 const LATENCY_BUCKETS: [f64; 12] = [
@@ -53,7 +50,7 @@ pub(crate) struct Metrics {
     pub watchers: Gauge<i64, AtomicI64>,
     pub audit: AuditCounters,
     pub admission: AdmissionMetrics,
-    pub aggregation: AggregationMetrics,
+    pub aggregator: AggregatorMetrics,
 }
 
 fn latency() -> Histogram {
@@ -73,13 +70,13 @@ impl Default for Metrics {
         let latency = Family::<VerbLabels, Histogram>::new_with_constructor(make);
         registry.register(
             "apiserver_request_duration_seconds",
-            "Time to answer, by verb",
+            "Request latency by verb",
             latency.clone(),
         );
         let inflight = Family::default();
         registry.register(
             "apiserver_current_inqueue_requests",
-            "Requests that wait for their turn",
+            "Requests queued for a seat",
             Family::clone(&inflight),
         );
         let watchers = Gauge::default();
@@ -101,11 +98,11 @@ impl Default for Metrics {
         );
         let admission = AdmissionMetrics::default();
         admission.register(&mut registry);
-        let aggregation = AggregationMetrics::default();
-        aggregation.register(&mut registry);
+        let aggregator = AggregatorMetrics::default();
+        aggregator.register(&mut registry);
         Self {
             admission,
-            aggregation,
+            aggregator,
             audit,
             registry,
             requests,
@@ -126,7 +123,7 @@ impl Metrics {
         self.requests.get_or_create(&labels).inc();
     }
 
-    /// All metrics as text; `waiting` tells how many requests of each sort wait for their turn.
+    /// All metrics as text; `waiting` says how many requests of each sort wait for a seat.
     pub fn text(&self, waiting: &[(&'static str, usize)]) -> String {
         for (request_kind, count) in waiting {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);

@@ -1,7 +1,9 @@
-//! The one way that every request goes, from its head to its answer.
+//! The filter chain that every request passes, from its head to its response.
 //!
-//! Parse the URL, authenticate, authorize, wait for a turn, run the verb; the audit log is told. Callers in the process come in here like those
+//! Parse the URL, authenticate, authorize, wait for a seat, run the verb; write the audit event. Callers in the process come in here like those
 //! from the network.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters`.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -11,68 +13,66 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
 
-use api_machinery::{DeniedRequest, Status};
+use admission::RequestRecorder;
+use api_machinery::Status;
+use auth::{PeerCertificates, RequestInfo, UserInfo};
+use flow_control::{FlowControl, HeldSeats};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
 use http::header::{HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use serde_json::Value;
+use tracing::{Instrument, Span};
 
-use crate::answer::{Answer, Context, Request};
 use crate::audit::{Received, Record};
-use crate::body::{AnswerBody, RequestBody};
-use crate::core::Core;
-use crate::flow::{FlowControl, Held};
-use crate::identity::{Decision, PeerCertificates, UserInfo};
-use crate::listener::Lasting;
+use crate::endpoints::body::{RequestBody, ResponseBody};
+use crate::endpoints::connection::ConnectionGuard;
+use crate::endpoints::negotiation::{Accepted, BodyFormat, body_format};
+use crate::endpoints::options::{Query, is_pretty};
+use crate::endpoints::{Context, Request, Response, deadline, protobuf};
+use crate::handlers::authorization::require;
+use crate::handlers::{Core, nonresource, subresources, verbs, work_estimator};
 use crate::metrics::RequestLabels;
-use crate::negotiate::{Accepted, BodyFormat, body_format};
-use crate::notes::Notes;
-use crate::options::{Query, is_pretty};
-use crate::request::RequestInfo;
-use crate::{deadline, heavy, nonresource, protobuf, verbs};
 
-pub(crate) use crate::warnings::add_warnings;
+use crate::endpoints::warnings::add_warnings;
 
-/// Subresources that are streams.
-const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
 /// They never queue behind requests that wait for the store, as with upstream's FlowSchema `probes`.
 const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 const MASTERS: &str = "system:masters";
 
 impl Core {
-    /// Answers a request; failures are `Status` answers too.
-    pub async fn answer(self: &Arc<Self>, request: Request) -> Answer {
-        let format = Accepted::of_refusals(&request.headers);
+    /// Handles a request; failures are `Status` responses too.
+    pub async fn respond(self: &Arc<Self>, request: Request) -> Response {
+        let format = Accepted::of_errors(&request.headers);
         let is_pretty = is_pretty(&request.query, &request.headers);
-        let notes = Arc::default();
-        let (outcome, audit_id) = self.process(request, &notes).await;
-        let mut answer = outcome.unwrap_or_else(|status| {
-            let mut refusal = Answer::of_status(&status, format, is_pretty);
-            add_warnings(&mut refusal, &notes.warnings());
-            refusal
+        let recorder = Arc::default();
+        let (outcome, audit_id) = self.process(request, &recorder).await;
+        let mut response = outcome.unwrap_or_else(|status| {
+            let mut rejection = crate::endpoints::render::status(&status, format, is_pretty);
+            add_warnings(&mut rejection, &recorder.warnings());
+            rejection
         });
         if let Some(id) = audit_id {
-            answer.headers.insert(AUDIT_ID, id);
+            response.headers.insert(AUDIT_ID, id);
         }
-        answer
+        response
     }
 
     /// Runs a request.
     ///
     /// # Errors
     /// The `Status` that the client gets.
-    pub async fn handle(self: &Arc<Self>, request: Request) -> Result<Answer, Status> {
+    pub async fn handle(self: &Arc<Self>, request: Request) -> Result<Response, Status> {
         self.process(request, &Arc::default()).await.0
     }
 
-    /// Runs, counts and records a request. The second part of the answer is its id in the audit log.
+    /// Runs, counts and records a request. The second part of the result is its id in the audit log.
     async fn process(
         self: &Arc<Self>,
         request: Request,
-        notes: &Arc<Notes>,
-    ) -> (Result<Answer, Status>, Option<HeaderValue>) {
+        recorder: &Arc<RequestRecorder>,
+    ) -> (Result<Response, Status>, Option<HeaderValue>) {
         let started = Instant::now();
         let info = RequestInfo::parse(&request.method, &request.path, &request.query);
         let is_stream = is_stream(&info);
@@ -84,11 +84,13 @@ impl Core {
             subresource: info.subresource.clone(),
             code: 200,
         };
+        let span = request_span(&info);
         let mut record = None;
         let mut outcome = {
-            let mut work = pin!(self.run(request, info, notes, &mut record));
+            let mut work = pin!(self.run(request, info, recorder, &mut record, &span));
             // In place: to hand on all that a request holds would cost small ones much.
             let guarded = poll_fn(|cx| {
+                let _entered = span.enter();
                 let step = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx)));
                 step.unwrap_or_else(|panic| Poll::Ready(Err(panicked(&labels, &*panic))))
             });
@@ -112,17 +114,20 @@ impl Core {
         (outcome, audit_id)
     }
 
-    /// Tells the audit log the outcome. A list that it wants whole is put together with the heavy work.
+    /// Records the outcome in the audit log. A list that it wants whole is put together with the heavy work.
     async fn concluded(
         &self,
         record: Box<Record>,
-        mut outcome: Result<Answer, Status>,
+        mut outcome: Result<Response, Status>,
         is_stream: bool,
-    ) -> Result<Answer, Status> {
-        let is_list = outcome
-            .as_ref()
-            .is_ok_and(|answer| matches!(answer.body, AnswerBody::List(_) | AnswerBody::Pieces(_)));
-        let is_heavy = is_list && record.wants_answer();
+    ) -> Result<Response, Status> {
+        let is_list = outcome.as_ref().is_ok_and(|response| {
+            matches!(
+                response.body,
+                ResponseBody::List(_) | ResponseBody::Pieces(_)
+            )
+        });
+        let is_heavy = is_list && record.wants_response();
         let conclude = async move {
             record.conclude(&mut outcome, is_stream);
             outcome
@@ -137,9 +142,10 @@ impl Core {
         self: &Arc<Self>,
         request: Request,
         info: RequestInfo,
-        notes: &Arc<Notes>,
+        recorder: &Arc<RequestRecorder>,
         record: &mut Option<Box<Record>>,
-    ) -> Result<Answer, Status> {
+        span: &Span,
+    ) -> Result<Response, Status> {
         let received = Received {
             path: &request.path,
             query: &request.query,
@@ -151,10 +157,11 @@ impl Core {
         let user = self
             .identify(known, &received, request.peer.as_ref(), &info, record)
             .await?;
+        span.record("user", user.name.as_str());
         let decision = self.authorizer.authorize(&user, &info);
         if let Some(record) = record {
             record.decided(&decision);
-            record.follow(notes.clone());
+            record.track(recorder.clone());
         }
         require(&decision, &user, &info)?;
         let mut query = Query::parse(&request.query)?;
@@ -172,33 +179,33 @@ impl Core {
             fence: request.fence,
             upgrade: Mutex::new(request.upgrade),
             deadline: deadline.transpose()?,
-            notes: notes.clone(),
+            recorder: recorder.clone(),
         };
-        let mut answer = if is_stream {
+        let mut response = if is_stream {
             Box::pin(self.stream(cx, request.body, request.connection)).await?
         } else {
             // Other paths, such as that of a snapshot, may take long unless the client says otherwise.
             let has_deadline = cx.info.is_resource || !cx.query.timeout.is_empty();
             let deadline = cx.deadline.filter(|_| has_deadline);
-            deadline::within(deadline, pin!(self.in_turn(cx, request.body, record))).await?
+            deadline::within(deadline, pin!(self.with_seat(cx, request.body, record))).await?
         };
-        answer
+        response
             .headers
             .entry(http::header::CACHE_CONTROL)
             .or_insert(NO_CACHE);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Runs a request that ends, once flow control lets it.
-    async fn in_turn(
+    async fn with_seat(
         self: &Arc<Self>,
         cx: Context,
         body: RequestBody,
         record: &mut Option<Box<Record>>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Response, Status> {
         let is_read = cx.info.is_read_only();
         let is_probe = is_read && PROBES.contains(&cx.info.path.as_str());
-        let turn = match cx.user.is_in_group(MASTERS) || is_probe {
+        let seat = match cx.user.is_in_group(MASTERS) || is_probe {
             true => FlowControl::exempt(),
             false => self.flow.enter(is_read).await?,
         };
@@ -207,14 +214,14 @@ impl Core {
         match is_read {
             true => work.await,
             // Webhooks are asked about writes alone.
-            false => Held::default().with(turn, work).await,
+            false => HeldSeats::default().with(seat, work).await,
         }
     }
 
     /// Runs a request that ends: where everybody is served, or with the heavy work.
-    async fn work(self: &Arc<Self>, cx: Context, body: RequestBody) -> Result<Answer, Status> {
+    async fn work(self: &Arc<Self>, cx: Context, body: RequestBody) -> Result<Response, Status> {
         let (body, body_bytes) = body.sized().await?;
-        if heavy::is_heavy(self, &cx, body_bytes) {
+        if work_estimator::is_heavy(self, &cx, body_bytes) {
             return self.heavy.run(self.clone().owned(cx, body)).await;
         }
         match cx.info.is_resource {
@@ -228,49 +235,50 @@ impl Core {
         self: Arc<Self>,
         cx: Context,
         body: RequestBody,
-    ) -> BoxFuture<'static, Result<Answer, Status>> {
-        Box::pin(async move {
+    ) -> BoxFuture<'static, Result<Response, Status>> {
+        let work = async move {
             match cx.info.is_resource {
                 true => verbs::run(&self, cx, body).await,
                 false => nonresource::run(&self, cx, body).await,
             }
-        })
+        };
+        Box::pin(work.in_current_span())
     }
 
-    /// Runs a request whose answer has no end of its own.
+    /// Runs a request whose response has no end of its own.
     async fn stream(
         self: &Arc<Self>,
         cx: Context,
         body: RequestBody,
-        connection: Option<Lasting>,
-    ) -> Result<Answer, Status> {
+        connection: Option<ConnectionGuard>,
+    ) -> Result<Response, Status> {
         let is_watch = cx.info.verb == "watch";
-        let turn = self.flow.stream(&cx.user.name, is_watch)?;
-        let is_heavy = is_watch && heavy::is_heavy(self, &cx, 0);
-        let mut answer = match is_heavy {
+        let seat = self.flow.stream(&cx.user.name, is_watch)?;
+        let is_heavy = is_watch && work_estimator::is_heavy(self, &cx, 0);
+        let mut response = match is_heavy {
             true => self.heavy.run(self.clone().owned(cx, body)).await?,
             false => verbs::run(self, cx, body).await?,
         };
-        if answer.status == StatusCode::SWITCHING_PROTOCOLS {
+        if response.status == StatusCode::SWITCHING_PROTOCOLS {
             if let Some(connection) = connection {
-                connection.keep(turn);
+                connection.keep(seat);
             }
-            return Ok(answer);
+            return Ok(response);
         }
-        answer.body = match answer.body {
-            AnswerBody::Stream(stream) => {
+        response.body = match response.body {
+            ResponseBody::Stream(stream) => {
                 let stream = match is_heavy {
                     true => self.heavy.stream(stream),
                     false => stream,
                 };
                 let counted = stream.inspect(move |_| {
-                    let _ends_with_the_stream = &turn;
+                    let _ends_with_the_stream = &seat;
                 });
-                AnswerBody::Stream(Box::pin(counted))
+                ResponseBody::Stream(Box::pin(counted))
             }
             other => other,
         };
-        Ok(answer)
+        Ok(response)
     }
 
     /// Finds out who asks, and begins the record where the audit policy wants one.
@@ -304,7 +312,7 @@ impl Core {
             .impersonation
             .impersonate(&user, received.headers, info)?;
         if let (Some(record), Some(other)) = (record, &other) {
-            record.acts_as(other);
+            record.set_impersonated_user(other);
         }
         Ok(other.map_or(user, Arc::new))
     }
@@ -321,7 +329,7 @@ impl Core {
             return Ok(body);
         };
         let body = body.read().await?;
-        record.asked_with(&body, |body| self.body_as_json(cx, body));
+        record.set_request_body(&body, |body| self.body_as_json(cx, body));
         Ok(RequestBody::Ready(body))
     }
 
@@ -329,56 +337,41 @@ impl Core {
         let info = &cx.info;
         if let Ok(BodyFormat::Protobuf) = body_format(cx.content_type()) {
             let resource = self
-                .serving
+                .registry
                 .resource(&info.group, &info.version, &info.resource)?;
             return protobuf::decode(body, &resource.api_version, &resource.kind.kind).ok();
         }
         let json = api_machinery::parse_json(body)
             .ok()
             .map(|parsed| parsed.value);
-        json.or_else(|| Some(crate::yaml::parse(body).ok()?.0))
-    }
-
-    /// # Errors
-    /// 403 for what the user may not do.
-    pub fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
-        require(&self.authorizer.authorize(user, info), user, info)
+        json.or_else(|| Some(crate::endpoints::yaml::parse(body).ok()?.0))
     }
 }
 
-/// # Errors
-/// 403 unless the decision is to allow.
-fn require(decision: &Decision, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
-    if decision.is_allowed() {
-        return Ok(());
-    }
-    let denied = DeniedRequest {
-        user: &user.name,
-        verb: info.verb,
-        group: &info.group,
-        resource: &info.resource,
-        subresource: &info.subresource,
-        namespace: &info.namespace,
-        name: &info.name,
-        path: &info.path,
-    };
-    Err(Status::access_denied(&denied, &decision.reason))
+/// The span that names a request in every log line of it. At `debug`: an enabled span formats its fields for each request,
+/// whether or not anything is logged. `--log-level info,api_server::pipeline=debug` enables it alone.
+fn request_span(info: &RequestInfo) -> Span {
+    tracing::debug_span!(
+        "request",
+        verb = info.verb,
+        resource = info.resource,
+        subresource = info.subresource,
+        namespace = info.namespace,
+        name = info.name,
+        path = (!info.is_resource).then_some(info.path.as_str()),
+        user = tracing::field::Empty,
+    )
 }
 
 fn is_stream(info: &RequestInfo) -> bool {
-    info.verb == "watch" || has_own_form(info)
-}
-
-/// Whether the answer is no object of the API, in whose form the client has a say.
-pub(crate) fn has_own_form(info: &RequestInfo) -> bool {
-    STREAMS.contains(&info.subresource.as_str())
+    info.verb == "watch" || subresources::has_own_form(info)
 }
 
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, private");
 /// The request's id in the audit log.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// The answer to a request that met a fault of ours, which ends nothing but that request.
+/// The response to a request that met a fault of ours, which ends nothing but that request.
 fn panicked(request: &RequestLabels, panic: &(dyn Any + Send)) -> Status {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
@@ -388,7 +381,7 @@ fn panicked(request: &RequestLabels, panic: &(dyn Any + Send)) -> Status {
         resource = request.resource,
         subresource = request.subresource,
         panic = text.unwrap_or_default(),
-        "a request ended in a panic"
+        "API request handler panicked"
     );
     Status::internal_error("This request caused apiserver to panic. Look in the logs for details.")
 }

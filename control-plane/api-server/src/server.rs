@@ -1,42 +1,50 @@
 //! Where the parts of the API server meet: start and stop.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server`.
+
+pub(crate) mod config;
+mod listener;
+pub(crate) mod security;
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::Backend;
+use admission::WebhookServers;
+use api_client::{Backend, ObjectReader};
 use api_machinery::{KindTable, Status};
+use dialer::Dialer;
+use flow_control::FlowControl;
 use futures::future::LocalBoxFuture;
 use health::Health;
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use crate::aggregation::{Aggregation, Availability};
+use crate::aggregator::{Aggregator, Availability};
 use crate::audit::{AuditConfig, AuditError, Auditor};
-use crate::backend::CoreBackend;
-use crate::cache::{CacheReader, Caches, FeedError};
-use crate::config::{Config, Inside};
-use crate::core::Core;
-use crate::definitions::{Follower, Known};
-use crate::encryption::{EncryptionError, SealedStore};
-use crate::figures::Figures;
-use crate::flow::FlowControl;
-use crate::heavy::HeavyWork;
+use crate::controllers::bootstrap;
+use crate::controllers::crd::CrdController;
+use crate::endpoints::heavy::HeavyWork;
+use crate::handlers::Core;
+use crate::handlers::resource_metrics::Scraper;
+use crate::loopback::Loopback;
 use crate::metrics::Metrics;
-use crate::plugin::ObjectReader;
-use crate::reach::Reach;
-use crate::resource::Resource;
-use crate::served::{self, Served, Serving};
-use crate::store::{Store, StoreError};
-use crate::ttl::EventLeases;
-use crate::webhook::WebhookServers;
-use crate::{bootstrap, compaction, listener, readiness};
+use crate::registry::crd::Crds;
+use crate::registry::reader::CacheReader;
+use crate::registry::snapshot::{Registry, RegistrySnapshot};
+use crate::registry::{Resource, snapshot};
+use crate::server::config::{Config, Inside};
+use crate::storage::cache::{Caches, FeedError};
+use crate::storage::encryption::{EncryptedStore, EncryptionError};
+use crate::storage::event_ttl::EventLeases;
+use crate::storage::store::{Store, StoreError};
+use crate::storage::{compaction, readiness};
 
 /// How long running requests may go on after a shutdown was asked for.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a start waits before it asks a store again that did not answer.
+/// How long a start waits before it asks a store again that did not respond.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The advice for a supervised task that should never end.
@@ -51,22 +59,22 @@ pub enum StartError {
         address: SocketAddr,
         source: std::io::Error,
     },
-    #[error("the system gives no threads: {0}")]
+    #[error("failed to start the API server's worker threads: {0}")]
     Threads(std::io::Error),
-    #[error("the store cannot be read: {0}")]
+    #[error("failed to read from the store: {0}")]
     Store(#[from] StoreError),
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
     #[error(transparent)]
     Audit(#[from] AuditError),
-    #[error("the first objects of the cluster cannot be made: {0}")]
+    #[error("failed to create the cluster's bootstrap objects: {0}")]
     Bootstrap(Status),
 }
 
 /// A running API server.
 pub struct ApiServer {
     core: Arc<Core>,
-    backend: Arc<CoreBackend>,
+    backend: Arc<Loopback>,
     reader: Arc<CacheReader>,
     address: Option<SocketAddr>,
     /// Nothing goes on without it, least of all after a start that broke off.
@@ -79,7 +87,7 @@ impl ApiServer {
     /// Loads the caches, makes what every cluster has, and listens.
     ///
     /// # Errors
-    /// When the address is taken, or the store does not answer.
+    /// When the address is taken, or the store does not respond.
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
     pub fn start(
         config: Config,
@@ -89,47 +97,48 @@ impl ApiServer {
     }
 
     async fn start_parts(config: Config, store: Arc<dyn Store>) -> Result<Self, StartError> {
-        let listener = bound(config.listen).await?;
+        let listener = bind(config.listen).await?;
         let root_key = config.encryption_key.as_deref();
-        let (store, encryption) = patiently(|| sealed(store.clone(), root_key)).await?;
+        let (store, encryption) =
+            retry_while_unavailable(|| with_encryption(store.clone(), root_key)).await?;
         let drained = CancellationToken::new();
         let ends_with_it = drained.clone().drop_guard();
         let (connections, tasks) = (TaskTracker::new(), TaskTracker::new());
         let table = KindTable::builtin();
-        let caches = filled(&store, &table, &config.health, &drained, &tasks).await?;
-        let backend = Arc::new(CoreBackend::default());
-        let (built_in, serving) = served_at_first(&table, &caches);
-        let reader = Arc::new(CacheReader::new(caches.clone(), serving.clone()));
+        let caches = start_watch_cache(&store, &table, &config.health, &drained, &tasks).await?;
+        let backend = Arc::new(Loopback::default());
+        let (built_in, registry) = initial_registry(&table, &caches);
+        let reader = Arc::new(CacheReader::new(caches.clone(), registry.clone()));
         let metrics = Metrics::default();
-        let reach = Arc::new(Reach::new(reader.clone()));
+        let dialer = Arc::new(Dialer::new(reader.clone()));
         let inside = Inside {
             reader: reader.clone(),
             backend: backend.clone(),
-            forms: backend.clone(),
+            interfaces: backend.clone(),
             admission_metrics: metrics.admission.clone(),
-            reach: reach.clone(),
+            dialer: dialer.clone(),
         };
         let security = (config.security)(inside);
-        let aggregation = Aggregation::new(
-            reach.clone(),
+        let aggregator = Aggregator::new(
+            dialer.clone(),
             reader.clone(),
-            serving.clone(),
+            registry.clone(),
             security.front_proxy,
-            metrics.aggregation.clone(),
+            metrics.aggregator.clone(),
         );
         let core = Arc::new(Core {
             store,
             caches,
-            serving,
+            registry,
             authenticator: security.authenticator,
             authorizer: security.authorizer,
             impersonation: security.impersonation,
             plugins: security.admission,
             virtual_resources: security.virtual_resources,
-            figures: Figures::new(backend.clone()),
+            scraper: Scraper::new(backend.clone()),
             flow: FlowControl::default(),
             heavy: HeavyWork::start().map_err(StartError::Threads)?,
-            audit: auditor(config.audit, &metrics)?,
+            audit: start_audit(config.audit, &metrics, &config.health, &drained, &tasks)?,
             metrics,
             settings: config.settings,
             documents: config.documents,
@@ -138,15 +147,15 @@ impl ApiServer {
             event_leases: EventLeases::default(),
             encryption,
             kubelet_tls: config.kubelet_tls,
-            aggregation: Arc::new(aggregation),
-            webhooks: WebhookServers::new(reach.clone()),
-            reach,
+            aggregator: Arc::new(aggregator),
+            webhooks: WebhookServers::new(dialer.clone()),
+            dialer,
             stop: drained.child_token(),
             drained,
         });
         backend.fill(core.clone());
-        follow(&core, &backend, built_in, &tasks).await;
-        patiently(|| bootstrap(&core)).await?;
+        watch_extensions(&core, &backend, built_in, &tasks).await;
+        retry_while_unavailable(|| bootstrap(&core)).await?;
         maintain(&core, &tasks);
         Ok(Self {
             address: accept(listener, config.tls, &core, &connections),
@@ -174,14 +183,14 @@ impl ApiServer {
         self.reader.clone()
     }
 
-    /// Judges the servers of aggregated APIs; one of a cluster's API servers does it for all.
+    /// Checks the servers of aggregated APIs; one of a cluster's API servers does it for all.
     pub fn availability(&self) -> Availability {
-        Availability::new(self.core.aggregation.clone())
+        Availability::new(self.core.aggregator.clone())
     }
 
     /// To be called when this machine runs a node: pods are then reached over its own network.
     pub fn join_pod_network(&self) {
-        self.core.reach.join_pod_network();
+        self.core.dialer.join_pod_network();
     }
 
     /// Where it listens, with the port that was chosen for 0.
@@ -211,7 +220,7 @@ impl ApiServer {
     }
 }
 
-async fn bound(address: Option<SocketAddr>) -> Result<Option<TcpListener>, StartError> {
+async fn bind(address: Option<SocketAddr>) -> Result<Option<TcpListener>, StartError> {
     let Some(address) = address else {
         return Ok(None);
     };
@@ -222,19 +231,19 @@ async fn bound(address: Option<SocketAddr>) -> Result<Option<TcpListener>, Start
 }
 
 /// The store with secrets encrypted, where there is a root key's file.
-async fn sealed(
+async fn with_encryption(
     store: Arc<dyn Store>,
     root_key: Option<&Path>,
-) -> Result<(Arc<dyn Store>, Option<SealedStore>), StartError> {
+) -> Result<(Arc<dyn Store>, Option<EncryptedStore>), StartError> {
     let Some(root_key) = root_key else {
         return Ok((store, None));
     };
-    let sealed = SealedStore::open(store, root_key).await?;
-    Ok((Arc::new(sealed.clone()), Some(sealed)))
+    let encrypted = EncryptedStore::open(store, root_key).await?;
+    Ok((Arc::new(encrypted.clone()), Some(encrypted)))
 }
 
 /// The caches of all kinds, with what the store has, and with what changes from now on.
-async fn filled(
+async fn start_watch_cache(
     store: &Arc<dyn Store>,
     table: &KindTable,
     health: &Health,
@@ -248,11 +257,11 @@ async fn filled(
         let (feed, stop) = (feed.clone(), stop.clone());
         async move { feed.run(stop).await }
     }));
-    patiently(|| synced(&caches)).await?;
+    retry_while_unavailable(|| synced(&caches)).await?;
     Ok(caches)
 }
 
-/// Serves whoever connects, where there is a listener, and tells its address.
+/// Serves whoever connects, where there is a listener, and returns its address.
 fn accept(
     listener: Option<TcpListener>,
     tls: Option<Arc<rustls::ServerConfig>>,
@@ -287,41 +296,57 @@ fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
     }));
 }
 
-/// The built-in kinds, and a picture of what is served that has no others yet.
-fn served_at_first(table: &KindTable, caches: &Caches) -> (Vec<Arc<Resource>>, Arc<Serving>) {
-    let built_in = served::built_in(table, caches);
-    let picture = Served::new(built_in.iter().cloned(), Known::new());
-    (built_in, Arc::new(Serving::new(picture)))
+/// The built-in kinds, and a registry that has no others yet.
+fn initial_registry(table: &KindTable, caches: &Caches) -> (Vec<Arc<Resource>>, Arc<Registry>) {
+    let built_in = snapshot::built_in(table, caches);
+    let snapshot = RegistrySnapshot::new(built_in.iter().cloned(), Crds::new());
+    (built_in, Arc::new(Registry::new(snapshot)))
 }
 
-fn auditor(audit: Option<AuditConfig>, metrics: &Metrics) -> Result<Option<Auditor>, AuditError> {
-    let start = |audit| Auditor::start(&audit, metrics.audit.clone());
-    audit.map(start).transpose()
+/// Opens the audit log, where one is configured, and supervises its writer.
+fn start_audit(
+    config: Option<AuditConfig>,
+    metrics: &Metrics,
+    health: &Health,
+    stop: &CancellationToken,
+    tasks: &TaskTracker,
+) -> Result<Option<Auditor>, AuditError> {
+    let Some(config) = config else {
+        return Ok(None);
+    };
+    let (auditor, writer) = Auditor::open(&config, metrics.audit.clone())?;
+    // Started here, so that a shutdown right after the start finds a thread to flush to.
+    let mut first = Some(writer.clone().spawn());
+    let check = health.check("audit-log", TASK_FIX);
+    tasks.spawn(check.keep_running(stop.clone(), move || {
+        first.take().unwrap_or_else(|| writer.clone().spawn())
+    }));
+    Ok(Some(auditor))
 }
 
-/// Serves what definitions and APIServices add, and goes on as these change.
-async fn follow(
+/// Serves what CRDs and APIServices add, and goes on as these change.
+async fn watch_extensions(
     core: &Arc<Core>,
-    backend: &Arc<CoreBackend>,
+    backend: &Arc<Loopback>,
     built_in: Vec<Arc<Resource>>,
     tasks: &TaskTracker,
 ) {
     let (owner, client) = (core.clone(), backend.clone());
-    let follower = move || Follower::new(owner.clone(), client.clone(), built_in.clone());
-    let mut first = follower();
-    first.take_up().await;
+    let controller = move || CrdController::new(owner.clone(), client.clone(), built_in.clone());
+    let mut first = controller();
+    first.sync().await;
     let (mut first, stop) = (Some(first), core.drained.clone());
     let check = core.health.check("custom-resources", TASK_FIX);
     tasks.spawn(check.keep_running(stop.clone(), move || {
-        first.take().unwrap_or_else(&follower).run(stop.clone())
+        first.take().unwrap_or_else(&controller).run(stop.clone())
     }));
-    let (aggregation, backend) = (core.aggregation.clone(), backend.clone());
+    let (aggregator, backend) = (core.aggregator.clone(), backend.clone());
     let (check, stop) = (
         core.health.check("api-aggregation", TASK_FIX),
         core.drained.clone(),
     );
     tasks.spawn(check.keep_running(stop.clone(), move || {
-        aggregation.clone().follow(backend.clone(), stop.clone())
+        aggregator.clone().run(backend.clone(), stop.clone())
     }));
 }
 
@@ -332,7 +357,7 @@ async fn synced(caches: &Caches) -> Result<(), StartError> {
             Ok(_) => return Ok(()),
             // A large store takes its time; the wait itself is bounded, so look again.
             Err(FeedError::Behind { wanted, current }) => {
-                tracing::info!(wanted, current, "the caches are being filled");
+                tracing::info!(wanted, current, "waiting for the watch cache to sync");
             }
             Err(FeedError::Store(error)) => return Err(error.into()),
         }
@@ -344,8 +369,8 @@ async fn bootstrap(core: &Arc<Core>) -> Result<(), StartError> {
 }
 
 impl StartError {
-    /// Whether the store may answer later.
-    fn is_passing(&self) -> bool {
+    /// Whether the store may become available later.
+    fn is_transient(&self) -> bool {
         match self {
             Self::Store(error) | Self::Encryption(EncryptionError::Store(error)) => {
                 matches!(error, StoreError::Unavailable(_) | StoreError::Unknown(_))
@@ -357,16 +382,16 @@ impl StartError {
 }
 
 /// A step of the start, again as long as the store has no majority: it finds it again, or whoever starts this gives up.
-async fn patiently<T>(
+async fn retry_while_unavailable<T>(
     mut step: impl AsyncFnMut() -> Result<T, StartError>,
 ) -> Result<T, StartError> {
     loop {
         match step().await {
-            Err(error) if error.is_passing() => {
-                tracing::warn!(%error, "the store does not answer; trying again");
+            Err(error) if error.is_transient() => {
+                tracing::warn!(%error, "the store is unavailable at API server start; retrying");
                 tokio::time::sleep(RETRY_AFTER).await;
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }

@@ -1,21 +1,19 @@
 //! The API server as its clients see it, over a store in memory: one test per promise.
 
-#[path = "api/answers.rs"]
-mod answers;
 #[path = "../src/testing/cluster.rs"]
 mod cluster;
 #[path = "api/conversion.rs"]
 mod conversion;
 #[path = "api/custom.rs"]
 mod custom;
-#[path = "../src/testing/hooks.rs"]
-mod hooks;
 #[path = "api/policies.rs"]
 mod policies;
 #[path = "api/protobuf.rs"]
 mod protobuf;
 #[path = "api/quotas.rs"]
 mod quotas;
+#[path = "api/responses.rs"]
+mod responses;
 #[path = "api/routes.rs"]
 mod routes;
 #[path = "api/scopes.rs"]
@@ -35,13 +33,15 @@ use api_client::Verb;
 use api_machinery::Status;
 // `cluster` asks its crate for most of these.
 use api_server::{
-    ApiServer, AuditConfig, Config, MemoryStore, Pki, PkiConfig, SecurityConfig, SecurityParts,
-    Settings, Store, ensure_security_objects,
+    ApiServer, AuditConfig, Config, MemoryStore, SecurityConfig, SecurityParts, Settings, Store,
+    ensure_security_objects,
 };
+use pki::{Pki, PkiConfig};
 use serde_json::{Value, json};
-use server::start;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::TcpStream;
+
+use server::start;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -55,12 +55,12 @@ fn pod(name: &str) -> Value {
 }
 
 fn refused<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (u16, String) {
-    let status = outcome.expect_err("a refusal");
+    let status = outcome.expect_err("a rejection");
     (status.code, status.message)
 }
 
 #[tokio::test]
-async fn a_write_is_seen_by_the_next_read_and_conflicts_are_told() {
+async fn a_write_is_seen_by_the_next_read_and_conflicts_are_reported() {
     let server = start().await;
     let created = server.post(MAPS, &map("a", "1")).await.expect("create");
     let path = format!("{MAPS}/a");
@@ -435,7 +435,7 @@ async fn a_watch_follows_a_selection_and_ends_the_initial_events() {
 }
 
 #[tokio::test]
-async fn bad_input_gets_kubernetes_own_answers() {
+async fn bad_input_gets_upstreams_errors() {
     let server = start().await;
     let cases: [(&str, &str, u16); 5] = [
         ("{", "application/json", 400),

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use auth::UserInfo;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::identity::UserInfo;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

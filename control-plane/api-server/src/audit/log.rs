@@ -1,14 +1,18 @@
 //! The log's file: one thread writes what comes through a bounded queue, and puts full files aside.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/plugin/pkg/audit/log`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, oneshot};
 
@@ -21,7 +25,7 @@ const QUEUE_BYTES_LIMIT: usize = 64 << 20;
 /// Bytes that are written at once.
 const BATCH_BYTES: usize = 1 << 20;
 /// Lines that follow a write are gathered for this long: to wake the thread for each costs more than to write it.
-const GATHERING: Duration = Duration::from_millis(5);
+const BATCH_WAIT: Duration = Duration::from_millis(5);
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -40,26 +44,30 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn start(config: &AuditConfig, counters: AuditCounters) -> Result<Self, AuditError> {
+    pub(super) fn open(
+        config: &AuditConfig,
+        counters: AuditCounters,
+    ) -> Result<(Self, LogWriter), AuditError> {
         let failed = |source| AuditError::Write {
             path: config.path.clone(),
             source,
         };
-        let mut output = Output::open(config).map_err(failed)?;
+        let output = Output::open(config).map_err(failed)?;
         let (queue, lines) = mpsc::channel(QUEUE_LIMIT);
         let bytes = Arc::new(AtomicUsize::new(0));
-        std::thread::Builder::new()
-            .name("audit".into())
-            .spawn({
-                let (errors, bytes) = (counters.errors.clone(), bytes.clone());
-                move || write(lines, &bytes, &mut output, &errors)
-            })
-            .map_err(failed)?;
-        Ok(Self {
-            queue,
-            bytes,
-            counters,
-        })
+        let writer = LogWriter {
+            state: Arc::new(Mutex::new((lines, output))),
+            bytes: bytes.clone(),
+            errors: counters.errors.clone(),
+        };
+        Ok((
+            Self {
+                queue,
+                bytes,
+                counters,
+            },
+            writer,
+        ))
     }
 
     /// Takes a line with its line feed.
@@ -68,13 +76,13 @@ impl Log {
         let length = line.len();
         let waiting = self.bytes.fetch_add(length, Ordering::Relaxed);
         // An empty queue takes any line.
-        let has_room = waiting == 0 || waiting + length <= QUEUE_BYTES_LIMIT;
-        if has_room && self.queue.try_send(Message::Line(line)).is_ok() {
+        let fits = waiting == 0 || waiting + length <= QUEUE_BYTES_LIMIT;
+        if fits && self.queue.try_send(Message::Line(line)).is_ok() {
             return;
         }
         self.bytes.fetch_sub(length, Ordering::Relaxed);
         if self.counters.errors.inc() == 0 {
-            tracing::error!("the audit log is not written fast enough: events are lost");
+            tracing::error!("audit log queue is full; dropping events");
         }
     }
 
@@ -86,8 +94,39 @@ impl Log {
     }
 }
 
+/// The queue's other end. It outlives the thread that writes, so that a restart after a panic finds the queued lines.
+#[derive(Clone)]
+pub(crate) struct LogWriter {
+    state: Arc<Mutex<(mpsc::Receiver<Message>, Output)>>,
+    bytes: Arc<AtomicUsize>,
+    errors: Counter,
+}
+
+impl LogWriter {
+    /// Starts the writer thread at once. The future ends, or panics, when the thread does. Dropping it leaves the thread
+    /// running until every [`Log`] is dropped, so that a shutdown can flush.
+    pub fn spawn(self) -> impl Future<Output = ()> {
+        let (ended, outcome) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("audit".into());
+        let spawned = thread.spawn(move || {
+            let _ = ended.send(catch_unwind(AssertUnwindSafe(|| {
+                let (lines, output) = &mut *self.state.lock();
+                write(lines, &self.bytes, output, &self.errors);
+            })));
+        });
+        if let Err(error) = spawned {
+            tracing::error!(%error, "failed to start the audit log's writer thread");
+        }
+        async {
+            if let Ok(Err(panic)) = outcome.await {
+                resume_unwind(panic);
+            }
+        }
+    }
+}
+
 fn write(
-    mut lines: mpsc::Receiver<Message>,
+    lines: &mut mpsc::Receiver<Message>,
     bytes: &AtomicUsize,
     output: &mut Output,
     errors: &Counter,
@@ -111,7 +150,7 @@ fn write(
         }
         if let Err(error) = output.write(&batch) {
             errors.inc();
-            tracing::error!(%error, "the audit log cannot be written: events are lost");
+            tracing::error!(%error, "failed to write audit log; events are lost");
         }
         let is_behind = batch.len() >= BATCH_BYTES;
         batch.clear();
@@ -121,7 +160,7 @@ fn write(
         }
         if !is_behind {
             #[expect(clippy::disallowed_methods, reason = "a thread of its own")]
-            std::thread::sleep(GATHERING);
+            std::thread::sleep(BATCH_WAIT);
         }
     }
 }
@@ -162,7 +201,7 @@ struct LogFile {
     size: u64,
 }
 
-/// For its owner only: it tells what everybody does.
+/// For its owner only: it shows what everybody does.
 fn open(path: &Path) -> io::Result<(File, u64)> {
     let file = OpenOptions::new()
         .create(true)
@@ -178,14 +217,14 @@ impl LogFile {
         let length = lines.len() as u64;
         let limit = self.config.max_size_megabytes.max(1) * MEGABYTE;
         if self.size > 0 && self.size + length > limit {
-            self.put_aside()?;
+            self.rotate()?;
         }
         self.file.write_all(lines)?;
         self.size += length;
         Ok(())
     }
 
-    fn put_aside(&mut self) -> io::Result<()> {
+    fn rotate(&mut self) -> io::Result<()> {
         let path = &self.config.path;
         fs::rename(path, backup_name(path, Timestamp::now()))?;
         (self.file, self.size) = open(path)?;

@@ -1,13 +1,14 @@
 //! The audit policy (`audit.k8s.io/v1` Policy): for a request, the first rule that matches says how much is recorded.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/audit/policy`.
 
 use std::path::Path;
 
 use api_machinery::dns_subdomain_errors;
+use auth::{RequestInfo, UserInfo};
 use serde::Deserialize;
 
 use super::AuditError;
-use crate::identity::UserInfo;
-use crate::request::RequestInfo;
 
 const STANDARD: &str = include_str!("standard_policy.yaml");
 const API_VERSION: &str = "audit.k8s.io/v1";
@@ -54,7 +55,7 @@ impl Stage {
 
 /// What the policy wants of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct RequestAuditConfig {
     pub(super) level: Level,
     pub(super) omit_stages: Vec<Stage>,
     pub(super) omit_managed_fields: bool,
@@ -107,15 +108,32 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
+/// Why an audit policy is invalid, in upstream's words.
+#[derive(Debug, thiserror::Error)]
+pub enum PolicyError {
+    #[error("failed decoding: {0}")]
+    Decode(#[source] Box<serde_saphyr::Error>),
+    #[error("unknown group version field {api_version}, Kind={kind} in policy")]
+    Kind { api_version: String, kind: String },
+    #[error("rules[{index}].{field}: Invalid value: {detail}")]
+    Rule {
+        index: usize,
+        field: String,
+        detail: String,
+    },
+    #[error("loaded illegal policy with 0 rules")]
+    NoRules,
+}
+
 impl Policy {
     pub(super) fn load(path: &Path) -> Result<Self, AuditError> {
         let text = text_file::read(path).map_err(|source| AuditError::Read {
             path: path.to_owned(),
             source,
         })?;
-        Self::parse(&text).map_err(|reason| AuditError::Policy {
+        Self::parse(&text).map_err(|source| AuditError::Policy {
             path: path.to_owned(),
-            reason,
+            source,
         })
     }
 
@@ -124,34 +142,41 @@ impl Policy {
         Self::parse(STANDARD).expect("the policy that is built in is a good one")
     }
 
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, PolicyError> {
         let policy: Self =
-            serde_saphyr::from_str(text).map_err(|e| format!("failed decoding: {e}"))?;
+            serde_saphyr::from_str(text).map_err(|e| PolicyError::Decode(Box::new(e)))?;
         if policy.api_version != API_VERSION || policy.kind != "Policy" {
-            return Err(format!(
-                "unknown group version field {}, Kind={} in policy",
-                policy.api_version, policy.kind
-            ));
+            return Err(PolicyError::Kind {
+                api_version: policy.api_version,
+                kind: policy.kind,
+            });
         }
-        for (at, rule) in policy.rules.iter().enumerate() {
-            rule.check()
-                .map_err(|(field, why)| format!("rules[{at}].{field}: Invalid value: {why}"))?;
+        for (index, rule) in policy.rules.iter().enumerate() {
+            rule.check().map_err(|(field, detail)| PolicyError::Rule {
+                index,
+                field: field.to_owned(),
+                detail,
+            })?;
         }
         if policy.rules.is_empty() {
-            return Err("loaded illegal policy with 0 rules".into());
+            return Err(PolicyError::NoRules);
         }
         Ok(policy)
     }
 
     /// What is to be recorded of a request; none if nothing is.
-    pub(super) fn judge(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Option<Wanted> {
+    pub(super) fn evaluate(
+        &self,
+        user: Option<&UserInfo>,
+        info: &RequestInfo,
+    ) -> Option<RequestAuditConfig> {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info))?;
         if rule.level == Level::None {
             return None;
         }
         let mut omit_stages = self.omit_stages.clone();
         omit_stages.extend(&rule.omit_stages);
-        Some(Wanted {
+        Some(RequestAuditConfig {
             level: rule.level,
             omit_stages,
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -255,20 +280,20 @@ impl GroupResources {
         let (resource, subresource) = (info.resource.as_str(), info.subresource.as_str());
         self.resources
             .iter()
-            .any(|wanted| match wanted.split_once('/') {
-                None => wanted == "*" || subresource.is_empty() && wanted == resource,
+            .any(|audit_config| match audit_config.split_once('/') {
+                None => audit_config == "*" || subresource.is_empty() && audit_config == resource,
                 // As upstream: `pods/*` is also the pods themselves, `*/status` only a subresource.
-                Some((wanted, "*")) if wanted == resource => true,
-                Some(("*", wanted)) => !subresource.is_empty() && wanted == subresource,
-                Some(wanted) => wanted == (resource, subresource),
+                Some((audit_config, "*")) if audit_config == resource => true,
+                Some(("*", audit_config)) => !subresource.is_empty() && audit_config == subresource,
+                Some(audit_config) => audit_config == (resource, subresource),
             })
     }
 }
 
-fn path_matches(path: &str, wanted: &str) -> bool {
-    wanted == "*"
-        || wanted == path
-        || wanted
+fn path_matches(path: &str, audit_config: &str) -> bool {
+    audit_config == "*"
+        || audit_config == path
+        || audit_config
             .strip_suffix('*')
             .is_some_and(|prefix| path.starts_with(prefix))
 }
@@ -278,7 +303,7 @@ mod tests {
     use super::*;
     use http::Method;
 
-    fn judge(policy: &Policy, user: &str, groups: &[&str], method: Method, url: &str) -> Level {
+    fn evaluate(policy: &Policy, user: &str, groups: &[&str], method: Method, url: &str) -> Level {
         let user = UserInfo {
             name: user.into(),
             groups: groups.iter().map(|g| (*g).to_owned()).collect(),
@@ -287,7 +312,7 @@ mod tests {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let info = RequestInfo::parse(&method, path, query);
         policy
-            .judge(Some(&user), &info)
+            .evaluate(Some(&user), &info)
             .map_or(Level::None, |w| w.level)
     }
 
@@ -296,7 +321,7 @@ mod tests {
         let policy = Policy::standard();
         let node = ["system:nodes"];
         let check = |groups: &[&str], method, url, expect| {
-            assert_eq!(judge(&policy, "u", groups, method, url), expect, "{url}");
+            assert_eq!(evaluate(&policy, "u", groups, method, url), expect, "{url}");
         };
         check(&[], Method::GET, "/api/v1/pods", Level::None);
         check(&[], Method::GET, "/healthz", Level::None);
@@ -355,7 +380,7 @@ mod tests {
     #[test]
     fn rules_match_as_upstreams() {
         let check = |rule: &str, url: &str, expect: bool| {
-            let level = judge(&one_rule(rule), "alice", &["staff"], Method::GET, url);
+            let level = evaluate(&one_rule(rule), "alice", &["staff"], Method::GET, url);
             assert_eq!(level == Level::Request, expect, "{rule} {url}");
         };
         let (pod, log) = (
@@ -395,10 +420,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_policy_is_told_why() {
+    fn an_invalid_policy_is_rejected_with_the_reason() {
         let check = |rules: &str, expect: &str| {
             let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: {rules}\n");
-            let error = Policy::parse(&text).expect_err(rules);
+            let error = Policy::parse(&text).expect_err(rules).to_string();
             assert!(error.contains(expect), "{rules}: {error}");
         };
         check("[]", "loaded illegal policy with 0 rules");
@@ -420,7 +445,9 @@ mod tests {
             "[{level: None, resources: [{group: A/v1}]}]",
             "resources.group",
         );
-        let error = Policy::parse("apiVersion: v1\nkind: Pod\nrules: [{level: None}]").unwrap_err();
+        let error = Policy::parse("apiVersion: v1\nkind: Pod\nrules: [{level: None}]")
+            .unwrap_err()
+            .to_string();
         assert_eq!(error, "unknown group version field v1, Kind=Pod in policy");
     }
 }

@@ -1,14 +1,18 @@
 //! The record of one request: gathers what is known as it goes on, and writes a line at each stage. The last one is
 //! written when the record is dropped, so that a request that is cut off, or panics, is recorded like any other.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/audit.go`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use admission::{AuditLevel, RequestRecorder};
 use api_machinery::{
     Schema, Status, decode_protobuf, format_micro_time, is_protobuf, parse_stored,
     protobuf_metadata, scan,
 };
+use auth::{Decision, RequestInfo, UserInfo};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::HeaderMap;
@@ -18,17 +22,14 @@ use serde_json::{Value, json};
 
 use super::event::{Event, ObjectReference, User};
 use super::log::Log;
-use super::policy::{Level, Stage, Wanted};
-use crate::answer::Answer;
-use crate::body::AnswerBody;
-use crate::identity::{Decision, UserInfo};
-use crate::notes::{Audited, Notes};
-use crate::request::RequestInfo;
+use super::policy::{Level, RequestAuditConfig, Stage};
+use crate::endpoints::Response;
+use crate::endpoints::body::ResponseBody;
 
 /// Bytes of a User-Agent that are kept.
 const USER_AGENT_LIMIT: usize = 1024;
-/// Bytes of an answer in pieces (a list) that a line takes: what upstream's `--audit-log-truncate-max-event-size` is by itself.
-const ANSWER_BYTES_LIMIT: usize = 10 << 20;
+/// Bytes of a response in pieces (a list) that a line takes: what upstream's `--audit-log-truncate-max-event-size` is by itself.
+const RESPONSE_BYTES_LIMIT: usize = 10 << 20;
 /// Of a line without objects.
 const USUAL_LINE_BYTES: usize = 1024;
 /// Says on an event that its objects were left out.
@@ -49,7 +50,7 @@ pub(crate) struct Received<'a> {
 /// See the module's documentation.
 pub(crate) struct Record {
     log: Log,
-    wanted: Wanted,
+    audit_config: RequestAuditConfig,
     id: String,
     received: String,
     uri: String,
@@ -63,14 +64,14 @@ pub(crate) struct Record {
     response: Option<Value>,
     status: Option<Value>,
     annotations: BTreeMap<&'static str, String>,
-    /// What others note while the request goes on.
-    notes: Arc<Notes>,
+    /// Warnings and annotations that are added while the request goes on.
+    recorder: Arc<RequestRecorder>,
 }
 
 impl Record {
     pub(super) fn new(
         log: Log,
-        wanted: Wanted,
+        audit_config: RequestAuditConfig,
         user: Option<&Arc<UserInfo>>,
         info: &RequestInfo,
         received: &Received<'_>,
@@ -86,8 +87,8 @@ impl Record {
         });
         let record = Self {
             log,
-            wanted,
-            id: crate::uid::new(),
+            audit_config,
+            id: api_machinery::new_uid(),
             received: format_micro_time(Timestamp::now()),
             uri: match received.query {
                 "" => received.path.to_owned(),
@@ -103,13 +104,13 @@ impl Record {
             response: None,
             status: None,
             annotations: BTreeMap::new(),
-            notes: Arc::default(),
+            recorder: Arc::default(),
         };
         record.write(Stage::RequestReceived);
         record
     }
 
-    /// For the answer's header `Audit-Id`.
+    /// For the response's header `Audit-Id`.
     pub fn id(&self) -> Option<HeaderValue> {
         let mut id = HeaderValue::from_str(&self.id).ok()?;
         // It never repeats: this keeps it out of HTTP/2's table of headers, where it would displace those that do.
@@ -117,7 +118,7 @@ impl Record {
         Some(id)
     }
 
-    pub fn acts_as(&mut self, user: &UserInfo) {
+    pub fn set_impersonated_user(&mut self, user: &UserInfo) {
         self.impersonated = Some(user.clone());
     }
 
@@ -134,59 +135,63 @@ impl Record {
     }
 
     /// Takes over what is noted while the request goes on, also if it is cut off.
-    pub fn follow(&mut self, notes: Arc<Notes>) {
-        notes.audit(match self.wanted.level {
-            Level::Request | Level::RequestResponse => Audited::Request,
-            _ => Audited::Metadata,
+    pub fn track(&mut self, recorder: Arc<RequestRecorder>) {
+        recorder.audit(match self.audit_config.level {
+            Level::Request | Level::RequestResponse => AuditLevel::Request,
+            _ => AuditLevel::Metadata,
         });
-        self.notes = notes;
+        self.recorder = recorder;
     }
 
     /// Takes from a request's body what the policy wants. `parse` turns it into JSON.
-    pub fn asked_with(&mut self, body: &Bytes, parse: impl FnOnce(&Bytes) -> Option<Value>) {
+    pub fn set_request_body(&mut self, body: &Bytes, parse: impl FnOnce(&Bytes) -> Option<Value>) {
         self.complete_reference(body);
-        if self.wanted.level >= Level::Request && !body.is_empty() {
+        if self.audit_config.level >= Level::Request && !body.is_empty() {
             self.request = parse(body).map(|object| self.without_managed_fields(object));
         }
     }
 
     /// Whether the policy wants what is answered, too.
-    pub fn wants_answer(&self) -> bool {
-        self.wanted.level == Level::RequestResponse
+    pub fn wants_response(&self) -> bool {
+        self.audit_config.level == Level::RequestResponse
     }
 
     /// Takes the outcome; the record of a stream ends with the stream.
-    pub fn conclude(mut self: Box<Self>, outcome: &mut Result<Answer, Status>, is_stream: bool) {
-        self.answered(outcome);
+    pub fn conclude(mut self: Box<Self>, outcome: &mut Result<Response, Status>, is_stream: bool) {
+        self.set_response(outcome);
         if !is_stream {
             return;
         }
         self.write(Stage::ResponseStarted);
-        let Ok(answer) = outcome else { return };
-        answer.body = match std::mem::take(&mut answer.body) {
-            AnswerBody::Stream(stream) => {
+        let Ok(response) = outcome else { return };
+        response.body = match std::mem::take(&mut response.body) {
+            ResponseBody::Stream(stream) => {
                 let recorded = stream.inspect(move |_| {
                     let _ends_with_the_stream = &self;
                 });
-                AnswerBody::Stream(Box::pin(recorded))
+                ResponseBody::Stream(Box::pin(recorded))
             }
             other => other,
         };
     }
 
-    /// An answer that is a list is gathered if the policy wants it whole, and it is not too large for a line.
-    fn answered(&mut self, outcome: &mut Result<Answer, Status>) {
-        let whole = self.wants_answer();
+    /// A response that is a list is gathered if the policy wants it whole, and it is not too large for a line.
+    fn set_response(&mut self, outcome: &mut Result<Response, Status>) {
+        let whole = self.wants_response();
         match outcome {
-            Ok(answer) => {
-                self.status = Some(json!({"metadata": {}, "code": answer.status.as_u16()}));
+            Ok(response) => {
+                self.status = Some(json!({"metadata": {}, "code": response.status.as_u16()}));
                 if whole {
-                    answer.body = std::mem::take(&mut answer.body).gathered(ANSWER_BYTES_LIMIT);
-                    if matches!(answer.body, AnswerBody::List(_) | AnswerBody::Pieces(_)) {
+                    response.body =
+                        std::mem::take(&mut response.body).gathered(RESPONSE_BYTES_LIMIT);
+                    if matches!(
+                        response.body,
+                        ResponseBody::List(_) | ResponseBody::Pieces(_)
+                    ) {
                         self.annotations.insert(TRUNCATED, "true".to_owned());
                     }
                 }
-                if let AnswerBody::Bytes(body) = &answer.body {
+                if let ResponseBody::Bytes(body) = &response.body {
                     let body = as_json(body, whole);
                     self.complete_reference(&body);
                     if whole {
@@ -229,7 +234,7 @@ impl Record {
     }
 
     fn without_managed_fields(&self, mut object: Value) -> Value {
-        if self.wanted.omit_managed_fields {
+        if self.audit_config.omit_managed_fields {
             drop_managed_fields(&mut object);
             let items = object.get_mut("items").and_then(Value::as_array_mut);
             items.into_iter().flatten().for_each(drop_managed_fields);
@@ -238,20 +243,20 @@ impl Record {
     }
 
     fn write(&self, stage: Stage) {
-        if self.wanted.omit_stages.contains(&stage) {
+        if self.audit_config.omit_stages.contains(&stage) {
             return;
         }
         let now = match stage {
             Stage::RequestReceived => self.received.clone(),
             _ => format_micro_time(Timestamp::now()),
         };
-        let noted = self.notes.annotations();
+        let noted = self.recorder.annotations();
         let own = self.annotations.iter().map(|(key, text)| (*key, text));
         let annotations = own.chain(noted.iter().map(|(key, text)| (key.as_str(), text)));
         let event = Event {
             kind: "Event",
             api_version: "audit.k8s.io/v1",
-            level: self.wanted.level.as_str(),
+            level: self.audit_config.level.as_str(),
             audit_id: &self.id,
             stage: stage.as_str(),
             request_uri: &self.uri,
@@ -293,7 +298,7 @@ impl Drop for Record {
     }
 }
 
-/// An answer's body, which may be protobuf; of that nothing but the metadata unless the `whole` is wanted.
+/// A response's body, which may be protobuf; of that nothing but the metadata unless the `whole` is wanted.
 fn as_json(body: &Bytes, whole: bool) -> Bytes {
     if !is_protobuf(body) {
         return body.clone();

@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
+use api_machinery::{ProtobufObject, Status};
+use auth::Decision;
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
 use serde_json::Value;
 
 use super::*;
-use crate::answer::{Answer, PROTOBUF};
-use crate::body::AnswerBody;
-use crate::identity::Decision;
-use api_machinery::{ProtobufObject, Status};
-use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode};
+use crate::endpoints::body::ResponseBody;
+use crate::endpoints::{PROTOBUF, Response};
 
 fn auditor(directory: &Path, rules: &str) -> Auditor {
     let policy = directory.join("policy.yaml");
@@ -23,7 +23,9 @@ fn auditor(directory: &Path, rules: &str) -> Auditor {
         max_age_days: 0,
         max_backups: 1,
     };
-    Auditor::start(&config, AuditCounters::default()).expect("starts")
+    let (auditor, writer) = Auditor::open(&config, AuditCounters::default()).expect("opens");
+    drop(writer.spawn());
+    auditor
 }
 
 async fn lines(auditor: &Auditor, directory: &Path) -> Vec<Value> {
@@ -60,13 +62,13 @@ fn create(auditor: &Auditor) {
         begin(auditor, Method::POST, "/api/v1/namespaces/ns/configmaps").expect("wanted");
     record.decided(&Decision::allow("because"));
     let body = Bytes::from("{\"metadata\":{\"name\":\"m\",\"managedFields\":[{}]}}");
-    record.asked_with(&body, |body| serde_json::from_slice(body).ok());
-    let mut outcome = Ok(Answer::json(StatusCode::CREATED, CREATED));
+    record.set_request_body(&body, |body| serde_json::from_slice(body).ok());
+    let mut outcome = Ok(Response::json(StatusCode::CREATED, CREATED));
     record.conclude(&mut outcome, false);
-    let Ok(answer) = outcome else {
+    let Ok(response) = outcome else {
         panic!("the outcome is kept");
     };
-    assert!(matches!(answer.body, AnswerBody::Bytes(bytes) if bytes == CREATED));
+    assert!(matches!(response.body, ResponseBody::Bytes(bytes) if bytes == CREATED));
 }
 
 #[tokio::test]
@@ -98,7 +100,7 @@ async fn events_have_upstreams_shape() {
 }
 
 #[tokio::test]
-async fn answers_in_protobuf_are_told_like_others() {
+async fn protobuf_responses_are_logged_like_others() {
     for (level, is_whole) in [("Metadata", false), ("RequestResponse", true)] {
         let directory = tempfile::tempdir().expect("directory");
         let rules = format!("[{{level: {level}, omitStages: [RequestReceived]}}]");
@@ -106,8 +108,8 @@ async fn answers_in_protobuf_are_told_like_others() {
         let record = begin(&auditor, Method::POST, "/api/v1/namespaces/ns/configmaps");
         let created = CREATED.replacen('{', r#"{"apiVersion":"v1","#, 1);
         let created = ProtobufObject::encode(created.as_bytes()).expect("JSON");
-        let body = AnswerBody::Bytes(created.bytes().clone());
-        let mut outcome = Ok(Answer::new(StatusCode::CREATED, PROTOBUF, body));
+        let body = ResponseBody::Bytes(created.bytes().clone());
+        let mut outcome = Ok(Response::new(StatusCode::CREATED, PROTOBUF, body));
         record.expect("wanted").conclude(&mut outcome, false);
         let lines = lines(&auditor, directory.path()).await;
         let object = &lines[0]["objectRef"];
@@ -171,10 +173,15 @@ async fn a_list_that_is_too_large_for_a_line_is_left_out_of_it() {
         let record = begin(&auditor, Method::GET, "/api/v1/pods").expect("wanted");
         let piece = Bytes::from(vec![b' '; 1 << 20]);
         let pieces = std::iter::repeat_n(piece, megabytes).chain(["{}".into()]);
-        let body = crate::body::AnswerBody::Pieces(Box::new(pieces.map(Ok)));
-        let mut outcome = Ok(Answer::new(StatusCode::OK, crate::answer::JSON, body));
+        let body = crate::endpoints::body::ResponseBody::Pieces(Box::new(pieces.map(Ok)));
+        let mut outcome = Ok(Response::new(StatusCode::OK, crate::endpoints::JSON, body));
         record.conclude(&mut outcome, false);
-        let sent = outcome.expect("answer").body.collect().await.expect("body");
+        let sent = outcome
+            .expect("a response")
+            .body
+            .collect()
+            .await
+            .expect("body");
         assert_eq!(sent.len(), (megabytes << 20) + 2);
         let lines = lines(&auditor, directory.path()).await;
         let event = lines.last().expect("an event");
@@ -190,8 +197,8 @@ async fn a_streams_record_ends_with_it() {
     let auditor = auditor(directory.path(), "[{level: Metadata}]");
     let record = begin(&auditor, Method::GET, "/api/v1/watch/pods").expect("wanted");
     let stream = futures::stream::iter([Ok(Bytes::from("x"))]);
-    let body = crate::body::AnswerBody::Stream(Box::pin(stream));
-    let mut outcome = Ok(Answer::new(StatusCode::OK, crate::answer::JSON, body));
+    let body = crate::endpoints::body::ResponseBody::Stream(Box::pin(stream));
+    let mut outcome = Ok(Response::new(StatusCode::OK, crate::endpoints::JSON, body));
     record.conclude(&mut outcome, true);
     assert_eq!(lines(&auditor, directory.path()).await.len(), 2);
     drop(outcome);
@@ -210,13 +217,13 @@ fn a_policy_that_is_not_there_is_an_error() {
         max_age_days: 0,
         max_backups: 0,
     };
-    let error = Auditor::start(&config, AuditCounters::default())
+    let error = Auditor::open(&config, AuditCounters::default())
         .err()
         .expect("refused");
     assert!(
         error
             .to_string()
-            .starts_with("the audit policy /nowhere/policy.yaml"),
+            .starts_with("failed to read audit policy /nowhere/policy.yaml"),
         "{error}"
     );
 }

@@ -1,4 +1,4 @@
-//! A whole API server in memory, with its real authorization and admission, for users with few rights.
+//! A whole API server in memory, with its real authorization and admission, for users with few permissions.
 //!
 //! Tests inside and outside of the crate share this file: it knows the crate by its face alone.
 #![allow(dead_code, reason = "neither side needs all of it")]
@@ -10,13 +10,14 @@ use std::sync::Arc;
 use api_client::{Call, Client, User, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
+use pki::{Pki, PkiConfig};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::{
-    ApiServer, AuditConfig, Config, MemoryStore, Pki, PkiConfig, SecurityConfig, SecurityParts,
-    Settings, ensure_security_objects,
+    ApiServer, AuditConfig, Config, MemoryStore, SecurityConfig, SecurityParts, Settings,
+    ensure_security_objects,
 };
 
 pub(crate) const JSON: &str = "application/json";
@@ -53,7 +54,7 @@ fn audit(directory: &Path) -> AuditConfig {
     }
 }
 
-/// What came of a request: the answered object, or the code and the message of the refusal.
+/// What came of a request: the returned object, or the code and the message of the rejection.
 pub(crate) type Outcome = Result<Value, (u16, String)>;
 
 impl Cluster {
@@ -134,9 +135,9 @@ impl Cluster {
             },
             fence: None,
         };
-        let answer = self.server.backend().call(call).await;
-        let answer = answer.map_err(|status: Status| (status.code, status.message))?;
-        Ok(serde_json::from_slice(&answer).expect("JSON"))
+        let response = self.server.backend().call(call).await;
+        let response = response.map_err(|status: Status| (status.code, status.message))?;
+        Ok(serde_json::from_slice(&response).expect("JSON"))
     }
 
     /// A request by a user who may do what [`Cluster::grant`] gave.
@@ -166,7 +167,7 @@ impl Cluster {
     /// Creates an object as a superuser.
     pub(crate) async fn post(&self, path: &str, object: &Value) -> Value {
         let created = self.ask(Verb::Post, path, JSON, object).await;
-        let created = created.unwrap_or_else(|refusal| panic!("{path}: {refusal:?}"));
+        let created = created.unwrap_or_else(|rejection| panic!("{path}: {rejection:?}"));
         // A read waits for the caches, which authorization and admission look at.
         if let Some(name) = created["metadata"]["name"].as_str() {
             self.get(&format!("{path}/{name}")).await;
@@ -176,10 +177,10 @@ impl Cluster {
 
     pub(crate) async fn get(&self, path: &str) -> Value {
         let found = self.ask(Verb::Get, path, JSON, &Value::Null).await;
-        found.unwrap_or_else(|refusal| panic!("{path}: {refusal:?}"))
+        found.unwrap_or_else(|rejection| panic!("{path}: {rejection:?}"))
     }
 
-    /// Creates an object over HTTP, as somebody without credentials. Answers the head of the answer.
+    /// Creates an object over HTTP, as somebody without credentials. Returns the response's head.
     pub(crate) async fn post_anonymously(&self, path: &str, object: &Value) -> String {
         let address = self.server.address().expect("it listens");
         let mut stream = TcpStream::connect(address).await.expect("connected");
@@ -189,14 +190,14 @@ impl Cluster {
             body.len()
         );
         stream.write_all(request.as_bytes()).await.expect("sent");
-        let mut answer = String::new();
-        let read = stream.read_to_string(&mut answer).await;
-        read.expect("an answer");
-        let head = answer.split("\r\n\r\n").next();
+        let mut response = String::new();
+        let read = stream.read_to_string(&mut response).await;
+        read.expect("a response");
+        let head = response.split("\r\n\r\n").next();
         head.unwrap_or_default().to_owned()
     }
 
-    /// Stops the server. Answers its audit log.
+    /// Stops the server. Returns its audit log.
     pub(crate) async fn end(self) -> String {
         self.server.shutdown().await;
         let log = std::fs::read_to_string(self.directory.path().join("audit.log"));

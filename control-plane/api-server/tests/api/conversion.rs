@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use fake_servers::HookServer;
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt;
 
 use super::custom::define;
 use super::refused;
 use super::server::{Server, start};
-use crate::hooks::HookServer;
 
 const NEW: &str = "/apis/example.com/v2/namespaces/default/crates";
 const OLD: &str = "/apis/example.com/v1/namespaces/default/crates";
@@ -125,7 +125,7 @@ async fn every_version_shows_and_takes_the_same_objects() {
 }
 
 #[tokio::test]
-async fn watches_tell_converted_objects() {
+async fn watches_send_converted_objects() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     let list = server.get(OLD).await.expect("a list");
@@ -146,7 +146,7 @@ async fn watches_tell_converted_objects() {
 }
 
 #[tokio::test]
-async fn who_needs_a_broken_webhook_is_told_why() {
+async fn a_request_that_needs_a_broken_webhook_gets_the_cause() {
     let fails = Arc::new(AtomicBool::new(true));
     let (server, webhook) = (start().await, converter(fails.clone()).await);
     define(&server, &crates(&webhook)).await;
@@ -201,7 +201,7 @@ async fn an_object_that_cannot_be_converted_hides_no_other() {
     assert_eq!(refused(server.get(&path).await).0, 404);
     let lucky = json!({"spec": {"amount": 7}});
     let stored = format!("{}/unlucky", elsewhere(NEW));
-    server.merge(&stored, &lucky).await.expect("mended");
+    server.merge(&stored, &lucky).await.expect("fixed");
     let list = server.get(&elsewhere(OLD)).await.expect("a list");
     assert_eq!(list["items"][0]["spec"], json!({"size": 7}));
 }
@@ -225,7 +225,7 @@ async fn large_objects_are_converted_by_several_calls() {
 }
 
 #[tokio::test]
-async fn an_answer_holds_no_more_values_than_a_request() {
+async fn a_response_holds_no_more_values_than_a_request() {
     let zeros = || json!({"result": {"status": "Success"}, "more": vec![0; 500_000]});
     let (server, webhook) = (start().await, HookServer::start(move |_| zeros()).await);
     define(&server, &crates(&webhook)).await;

@@ -1,4 +1,4 @@
-//! Custom resources: served as soon as they are defined, on every server, and gone with their definition.
+//! Custom resources: served as soon as they are defined, on every server, and gone with their CRD.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use super::refused;
 use super::server::{Server, start, start_over};
 
-pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
 
-/// A definition with two versions, of which the second lacks a field.
+/// A CRD with two versions, of which the second lacks a field.
 pub(super) fn gadgets() -> Value {
     let schema = |more: Value| {
         let mut spec = json!({"type": "object", "properties": {
@@ -71,56 +71,53 @@ pub(super) fn gadget(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": name}, "spec": spec})
 }
 
-/// Asks until an answer is as expected.
+/// Asks until a response is as expected.
 async fn until(server: &Server, path: &str, is: impl Fn(&Result<Value, Status>) -> bool) -> Value {
     let started = Instant::now();
     loop {
-        let answer = server.get(path).await;
-        if is(&answer) {
-            return answer.unwrap_or_default();
+        let response = server.get(path).await;
+        if is(&response) {
+            return response.unwrap_or_default();
         }
         let waited = started.elapsed();
-        assert!(waited < Duration::from_secs(20), "{path}: {answer:?}");
+        assert!(waited < Duration::from_secs(20), "{path}: {response:?}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-fn is_established(answer: &Result<Value, Status>) -> bool {
-    let definition = answer.as_ref().expect("the definition");
-    let conditions = definition["status"]["conditions"].as_array();
+fn is_established(response: &Result<Value, Status>) -> bool {
+    let crd = response.as_ref().expect("the definition");
+    let conditions = crd["status"]["conditions"].as_array();
     let mut conditions = conditions.into_iter().flatten();
     conditions.any(|c| c["type"] == "Established" && c["status"] == "True")
 }
 
-pub(super) async fn define(server: &Server, definition: &Value) -> Value {
-    let created = server.post(DEFINITIONS, definition).await;
+pub(super) async fn define(server: &Server, crd: &Value) -> Value {
+    let created = server.post(CRDS, crd).await;
     let name = created.expect("a definition")["metadata"]["name"].clone();
-    let path = format!("{DEFINITIONS}/{}", name.as_str().expect("name"));
+    let path = format!("{CRDS}/{}", name.as_str().expect("name"));
     until(server, &path, is_established).await
 }
 
-fn gets_no_names(answer: &Result<Value, Status>) -> bool {
-    let conditions = answer.as_ref().expect("it")["status"]["conditions"].clone();
+fn gets_no_names(response: &Result<Value, Status>) -> bool {
+    let conditions = response.as_ref().expect("it")["status"]["conditions"].clone();
     let conditions = conditions.as_array().cloned().unwrap_or_default();
     conditions
         .iter()
         .any(|c| c["type"] == "NamesAccepted" && c["status"] == "False")
 }
 
-fn is_gone(answer: &Result<Value, Status>) -> bool {
-    answer.as_ref().is_err_and(|status| status.code == 404)
+fn is_gone(response: &Result<Value, Status>) -> bool {
+    response.as_ref().is_err_and(|status| status.code == 404)
 }
 
 #[tokio::test]
-async fn an_object_is_pruned_filled_in_and_checked_by_its_definition() {
+async fn an_object_is_pruned_defaulted_and_validated_by_its_crd() {
     let server = start().await;
     assert_eq!(refused(server.get(GADGETS).await).0, 404);
-    let definition = define(&server, &gadgets()).await;
-    assert_eq!(
-        definition["status"]["acceptedNames"]["listKind"],
-        "GadgetList"
-    );
-    assert_eq!(definition["status"]["storedVersions"], json!(["v1"]));
+    let crd = define(&server, &gadgets()).await;
+    assert_eq!(crd["status"]["acceptedNames"]["listKind"], "GadgetList");
+    assert_eq!(crd["status"]["storedVersions"], json!(["v1"]));
 
     let given = json!({"color": "red", "unknown": 1});
     let created = server
@@ -200,37 +197,37 @@ async fn another_version_shows_what_it_has() {
 }
 
 #[tokio::test]
-async fn a_changed_definition_counts_for_what_is_stored() {
+async fn a_changed_crd_applies_to_stored_objects() {
     let server = start().await;
-    let mut definition = define(&server, &gadgets()).await;
+    let mut crd = define(&server, &gadgets()).await;
     server
         .post(GADGETS, &gadget("a", json!({"extra": "x"})))
         .await
         .expect("created");
-    let properties = definition
-        .pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
+    let properties =
+        crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
     let properties = properties.and_then(Value::as_object_mut).expect("a schema");
     properties.remove("extra");
     properties.insert("late".into(), json!({"type": "string", "default": "now"}));
-    let path = format!("{DEFINITIONS}/gadgets.example.com");
-    server.put(&path, &definition).await.expect("changed");
+    let path = format!("{CRDS}/gadgets.example.com");
+    server.put(&path, &crd).await.expect("changed");
     let changed = json!({"size": 3, "late": "now"});
     let is_changed =
-        |answer: &Result<Value, Status>| answer.as_ref().is_ok_and(|a| a["spec"] == changed);
+        |response: &Result<Value, Status>| response.as_ref().is_ok_and(|a| a["spec"] == changed);
     until(&server, &format!("{GADGETS}/a"), is_changed).await;
     let list = server.get(GADGETS).await.expect("a list");
     assert_eq!(list["items"][0]["spec"], changed);
 }
 
 #[tokio::test]
-async fn every_server_follows_and_one_cleans_up() {
+async fn every_server_syncs_and_one_finalizes() {
     let store = MemoryStore::default();
     let mut servers = Vec::new();
     for _ in 0..3 {
         servers.push(start_over(store.clone(), |_| Vec::new()).await);
     }
     for round in 0..5 {
-        let definition = define(&servers[round % 3], &gadgets()).await;
+        let crd = define(&servers[round % 3], &gadgets()).await;
         // Whichever server is asked now: it knows what was acknowledged before.
         let mut held = gadget("held", json!({}));
         held["metadata"]["finalizers"] = json!(["example.com/f"]);
@@ -239,15 +236,15 @@ async fn every_server_follows_and_one_cleans_up() {
             server.post(GADGETS, &object).await.expect("created");
         }
         servers[0].post(GADGETS, &held).await.expect("created");
-        let path = format!("{DEFINITIONS}/gadgets.example.com");
+        let path = format!("{CRDS}/gadgets.example.com");
         let marked = servers[(round + 1) % 3].delete(&path, &Value::Null).await;
         assert!(marked.expect("deleted")["metadata"]["deletionTimestamp"].is_string());
         for server in &servers {
             let late = server.post(GADGETS, &gadget("late", json!({}))).await;
             assert_eq!(refused(late).0, 403);
         }
-        let only_held = |answer: &Result<Value, Status>| {
-            let items = answer.as_ref().expect("a list")["items"].as_array();
+        let only_held = |response: &Result<Value, Status>| {
+            let items = response.as_ref().expect("a list")["items"].as_array();
             items.is_some_and(|items| items.len() == 1)
         };
         until(&servers[0], GADGETS, only_held).await;
@@ -255,7 +252,7 @@ async fn every_server_follows_and_one_cleans_up() {
             .get(&path)
             .await
             .expect("it waits for its object");
-        assert_eq!(still["metadata"]["uid"], definition["metadata"]["uid"]);
+        assert_eq!(still["metadata"]["uid"], crd["metadata"]["uid"]);
         let release = json!({"metadata": {"finalizers": null}});
         let released = servers[2].merge(&format!("{GADGETS}/held"), &release).await;
         released.expect("released");
@@ -266,13 +263,13 @@ async fn every_server_follows_and_one_cleans_up() {
     }
 }
 
-/// Stores a definition as older servers did: nobody looks at it.
-async fn keep(store: &MemoryStore, definition: &Value) {
-    let name = definition["metadata"]["name"].as_str().expect("name");
+/// Stores a CRD as older servers did: nobody looks at it.
+async fn keep(store: &MemoryStore, crd: &Value) {
+    let name = crd["metadata"]["name"].as_str().expect("name");
     let key = format!("/registry/apiextensions.k8s.io/customresourcedefinitions/{name}");
     let put = Op::Put {
         key: key.into(),
-        value: definition.to_string().into(),
+        value: crd.to_string().into(),
         lease: 0,
     };
     let txn = Txn {
@@ -290,11 +287,11 @@ async fn what_older_servers_stored_comes_alive_and_nonsense_harms_nobody() {
     let mut kept = gadgets();
     kept["metadata"]["uid"] = "5d0d3b2e-0000-4000-8000-000000000000".into();
     let nonsense = json!({"metadata": {"name": "x.example.com"}, "spec": {"versions": [{"schema": 5}], "names": []}});
-    for definition in [kept, nonsense] {
-        keep(&store, &definition).await;
+    for crd in [kept, nonsense] {
+        keep(&store, &crd).await;
     }
     let server = start_over(store, |_| Vec::new()).await;
-    let path = format!("{DEFINITIONS}/gadgets.example.com");
+    let path = format!("{CRDS}/gadgets.example.com");
     until(&server, &path, is_established).await;
     server
         .post(GADGETS, &gadget("a", json!({})))
@@ -309,17 +306,17 @@ async fn a_name_is_given_once() {
     let mut rival = gadgets();
     rival["metadata"]["name"] = "widgets.example.com".into();
     rival["spec"]["names"]["plural"] = "widgets".into();
-    server.post(DEFINITIONS, &rival).await.expect("stored");
-    let path = format!("{DEFINITIONS}/widgets.example.com");
+    server.post(CRDS, &rival).await.expect("stored");
+    let path = format!("{CRDS}/widgets.example.com");
     until(&server, &path, gets_no_names).await;
-    // The name is free again once the other definition is gone.
-    let first = format!("{DEFINITIONS}/gadgets.example.com");
+    // The name is free again once the other CRD is gone.
+    let first = format!("{CRDS}/gadgets.example.com");
     server.delete(&first, &Value::Null).await.expect("deleted");
     until(&server, &path, is_established).await;
 }
 
 #[tokio::test]
-async fn a_definition_of_a_built_in_kind_does_not_touch_its_objects() {
+async fn a_crd_of_a_built_in_kind_does_not_touch_its_objects() {
     let server = start().await;
     let before = define(&server, &gadgets()).await;
     let mut rival = gadgets();
@@ -330,14 +327,12 @@ async fn a_definition_of_a_built_in_kind_does_not_touch_its_objects() {
     rival["spec"]["group"] = "apiextensions.k8s.io".into();
     rival["spec"]["names"] =
         json!({"plural": "customresourcedefinitions", "kind": "CustomResourceDefinition"});
-    server.post(DEFINITIONS, &rival).await.expect("stored");
-    let path = format!("{DEFINITIONS}/customresourcedefinitions.apiextensions.k8s.io");
+    server.post(CRDS, &rival).await.expect("stored");
+    let path = format!("{CRDS}/customresourcedefinitions.apiextensions.k8s.io");
     until(&server, &path, gets_no_names).await;
     server.delete(&path, &Value::Null).await.expect("deleted");
     until(&server, &path, is_gone).await;
-    let after = server
-        .get(&format!("{DEFINITIONS}/gadgets.example.com"))
-        .await;
+    let after = server.get(&format!("{CRDS}/gadgets.example.com")).await;
     assert_eq!(after.expect("it is still there"), before);
 }
 
@@ -347,19 +342,19 @@ async fn of_two_that_want_the_same_names_the_first_gets_them_on_every_server() {
     let mut first = gadgets();
     first["metadata"]["name"] = "widgets.example.com".into();
     first["spec"]["names"]["plural"] = "widgets".into();
-    for definition in [first, gadgets()] {
-        keep(&store, &definition).await;
+    for crd in [first, gadgets()] {
+        keep(&store, &crd).await;
     }
     let mut servers = Vec::new();
     for _ in 0..2 {
         servers.push(start_over(store.clone(), |_| Vec::new()).await);
     }
     for server in &servers {
-        let path = format!("{DEFINITIONS}/widgets.example.com");
+        let path = format!("{CRDS}/widgets.example.com");
         until(server, &path, is_established).await;
-        let path = format!("{DEFINITIONS}/gadgets.example.com");
-        let is_decided = |answer: &Result<Value, Status>| {
-            let status = &answer.as_ref().expect("the definition")["status"];
+        let path = format!("{CRDS}/gadgets.example.com");
+        let is_decided = |response: &Result<Value, Status>| {
+            let status = &response.as_ref().expect("the definition")["status"];
             !status["conditions"].is_null()
         };
         let second = until(server, &path, is_decided).await;
@@ -370,11 +365,10 @@ async fn of_two_that_want_the_same_names_the_first_gets_them_on_every_server() {
 #[tokio::test]
 async fn a_status_may_have_a_default_and_a_wrong_kind_is_an_error_of_the_object() {
     let server = start().await;
-    let mut definition = gadgets();
-    let schema =
-        definition.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/status");
+    let mut crd = gadgets();
+    let schema = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/status");
     schema.expect("a schema")["default"] = json!({"phase": "new"});
-    define(&server, &definition).await;
+    define(&server, &crd).await;
     let created = server.post(GADGETS, &gadget("a", json!({}))).await;
     assert_eq!(created.expect("created")["status"], json!({"phase": "new"}));
     let mut other = gadget("b", json!({}));
@@ -388,22 +382,22 @@ async fn a_status_may_have_a_default_and_a_wrong_kind_is_an_error_of_the_object(
 async fn a_changed_crd_holds_at_once_on_another_server_for_every_kind_of_request() {
     let one = start().await;
     let other = start_over(one.store.clone(), |_| Vec::new()).await;
-    let mut definition = gadgets();
-    define(&one, &definition).await;
+    let mut crd = gadgets();
+    define(&one, &crd).await;
     let created = other.post(GADGETS, &gadget("a", json!({}))).await;
     created.expect("created");
     let object = format!("{GADGETS}/a");
     for round in 0..20 {
         let (field, short_name) = (format!("f{round}"), format!("g{round}"));
-        let schema = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+        let schema = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
         schema["properties"]["spec"]["properties"][&field] =
             json!({"type": "integer", "default": 1});
-        definition["spec"]["names"]["shortNames"] = json!([short_name]);
-        let path = format!("{DEFINITIONS}/gadgets.example.com");
-        let patch = json!({"spec": definition["spec"]});
+        crd["spec"]["names"]["shortNames"] = json!([short_name]);
+        let path = format!("{CRDS}/gadgets.example.com");
+        let patch = json!({"spec": crd["spec"]});
         one.merge(&path, &patch).await.expect("changed");
         let new = gadget(&field, json!({&field: 2}));
-        let (answer, expected) = match round % 5 {
+        let (response, expected) = match round % 5 {
             0 => (
                 other
                     .post(&format!("{GADGETS}?fieldValidation=Strict"), &new)
@@ -424,7 +418,11 @@ async fn a_changed_crd_holds_at_once_on_another_server_for_every_kind_of_request
                 continue;
             }
         };
-        assert_eq!(answer.expect("taken")["spec"][&field], expected, "{round}");
+        assert_eq!(
+            response.expect("taken")["spec"][&field],
+            expected,
+            "{round}"
+        );
     }
 }
 

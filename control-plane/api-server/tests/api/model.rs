@@ -1,7 +1,7 @@
 //! What lists and watches show, held against a plain map: whatever is written, asked and watched in between, the server
 //! must show exactly what the map says, in every form.
 //!
-//! Speaks HTTP through a client that others wrote, so that it judges an API server alone as well as the whole binary.
+//! Speaks HTTP through a client that others wrote, so that it tests an API server alone as well as the whole binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -249,8 +249,8 @@ impl Model {
             .header("content-type", content_type)
             .body(bytes);
         let request = request.expect("a request");
-        let answer = self.client.request::<Value>(request).await;
-        answer.unwrap_or_else(|error| panic!("{method} {url}: {error}"))
+        let response = self.client.request::<Value>(request).await;
+        response.unwrap_or_else(|error| panic!("{method} {url}: {error}"))
     }
 
     fn collection(&self, root: &str, namespace: &str) -> String {
@@ -270,7 +270,7 @@ impl Model {
         &self.states.last().expect("the first state").1
     }
 
-    /// Enters a new state, and what each watch must tell of it.
+    /// Enters a new state, and what each watch must send of it.
     async fn enter(&mut self, state: State) {
         let (_, before) = self.states.last().expect("the first state");
         for watch in &mut self.watches {
@@ -440,7 +440,7 @@ impl Model {
         });
     }
 
-    /// Makes a change that the watch must tell as its last event, so that nothing can hide behind what was expected.
+    /// Makes a change that the watch must send as its last event, so that nothing can hide behind what was expected.
     async fn compare_watch(&mut self, watch: Watch) {
         let Some((key, label, field)) = self.any_of(&watch.part) else {
             return;
@@ -448,15 +448,15 @@ impl Model {
         self.watches.push(watch);
         self.put(&key, label, field).await;
         let mut watch = self.watches.pop().expect("it was pushed");
-        let mut told = Vec::new();
-        while told.len() < watch.expected.len() {
+        let mut sent = Vec::new();
+        while sent.len() < watch.expected.len() {
             let mut line = String::new();
             let read = tokio::time::timeout(EVENT_LIMIT, watch.lines.read_line(&mut line)).await;
             let ended = !matches!(read, Ok(Ok(1..)));
-            assert!(!ended, "{}: {told:?}, then nothing", watch.url);
-            told.push(event(&line));
+            assert!(!ended, "{}: {sent:?}, then nothing", watch.url);
+            sent.push(event(&line));
         }
-        assert_eq!(told, watch.expected, "{} {:?}", watch.url, watch.part);
+        assert_eq!(sent, watch.expected, "{} {:?}", watch.url, watch.part);
     }
 
     /// Something that a part can hold.
@@ -512,10 +512,10 @@ fn revision(list: &Value) -> u64 {
     text.expect("a list has a version").parse().expect("number")
 }
 
-/// What a watch of a part tells when one state follows another.
+/// What a watch of a part sends when one state follows another.
 fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-    let told = keys.into_iter().filter_map(|key| {
+    let sent = keys.into_iter().filter_map(|key| {
         let shown = |state: &State| {
             let object = state.get(key)?;
             part.contains((&key.0, &key.1), object)
@@ -529,7 +529,7 @@ fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
         };
         Some((kind, key.0.clone(), key.1.clone(), number))
     });
-    told.collect()
+    sent.collect()
 }
 
 /// One line of a watch.

@@ -76,7 +76,7 @@ async fn a_policy_refuses_what_its_expressions_do_not_allow() {
     let path = format!("{MAPS}/a");
     let outcome = cluster.ask(Verb::Patch, &path, MERGE, &patch).await;
     refused(outcome, 422, "2 are too many");
-    // A dry run is judged alike.
+    // A dry run is checked alike.
     let object = map("b", two);
     let outcome = create(&cluster, &format!("{MAPS}?dryRun=All"), &object).await;
     refused(outcome, 422, "2 are too many");
@@ -91,7 +91,7 @@ async fn a_policy_refuses_what_its_expressions_do_not_allow() {
 }
 
 #[tokio::test]
-async fn expressions_know_the_request_its_namespace_and_the_users_rights() {
+async fn expressions_know_the_request_its_namespace_and_the_users_permissions() {
     let cluster = Cluster::start().await;
     let labels = json!({"team": "red"});
     let namespace = json!({"metadata": {"name": "red", "labels": labels}});
@@ -167,7 +167,7 @@ async fn policies_are_checked_when_they_are_made() {
     policy["spec"]["variables"] = vec![json!({"name": "a", "expression": "1"}); 1001].into();
     let outcome = create(&cluster, &path, &policy).await;
     refused(outcome, 422, "must have at most 1000 items");
-    // No policy can keep itself from being mended.
+    // No policy can keep itself from being fixed.
     let spec = json!({
         "matchConstraints": constraints("*", "*"),
         "validations": [{"expression": "false"}],

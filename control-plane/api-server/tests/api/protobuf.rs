@@ -1,4 +1,4 @@
-//! Answers in protobuf form, as Go clients ask for them: what they say is what JSON says.
+//! Responses in protobuf form, as Go clients ask for them: what they say is what JSON says.
 
 use std::io::Read;
 
@@ -20,10 +20,10 @@ const METADATA_LIST: &str =
     "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// A whole answer: code, content type, content.
-struct Answer(StatusCode, String, Vec<u8>);
+/// A whole response: code, content type, content.
+struct Response(StatusCode, String, Vec<u8>);
 
-impl Answer {
+impl Response {
     /// What it says, if it is protobuf.
     fn object(&self) -> Value {
         assert_eq!(self.1, ALONE, "{}", String::from_utf8_lossy(&self.2));
@@ -46,7 +46,7 @@ async fn send(server: &Server, head: &str, body: &[u8]) -> TcpStream {
 }
 
 /// A request whose body, if any, is protobuf too.
-async fn ask(server: &Server, method: Method, path: &str, accept: &str, body: &Value) -> Answer {
+async fn ask(server: &Server, method: Method, path: &str, accept: &str, body: &Value) -> Response {
     let body = match body {
         Value::Null => Vec::new(),
         body => {
@@ -56,23 +56,23 @@ async fn ask(server: &Server, method: Method, path: &str, accept: &str, body: &V
     };
     let head = format!("{method} {path} HTTP/1.0\r\naccept: {accept}\r\ncontent-type: {ALONE}\r\n");
     let mut stream = send(server, &head, &body).await;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.expect("answer");
-    let end = answer.windows(4).position(|w| w == b"\r\n\r\n");
-    let content = answer.split_off(end.expect("a head") + 4);
-    let head = String::from_utf8(answer).expect("text");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.expect("answer");
+    let end = response.windows(4).position(|w| w == b"\r\n\r\n");
+    let content = response.split_off(end.expect("a head") + 4);
+    let head = String::from_utf8(response).expect("text");
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     let header = |line: &str| Some(line.strip_prefix("content-type: ")?.to_owned());
     let content_type = head.lines().find_map(header).unwrap_or_default();
-    Answer(code.expect("a code"), content_type, content)
+    Response(code.expect("a code"), content_type, content)
 }
 
-async fn get(server: &Server, path: &str, accept: &str) -> Answer {
+async fn get(server: &Server, path: &str, accept: &str) -> Response {
     ask(server, Method::GET, path, accept, &Value::Null).await
 }
 
 #[tokio::test]
-async fn objects_lists_and_refusals_say_what_json_says() {
+async fn objects_lists_and_errors_match_their_json() {
     let server = start().await;
     let created = ask(&server, Method::POST, PODS, ALONE, &pod("a")).await;
     assert_eq!(created.0, StatusCode::CREATED);
@@ -90,24 +90,24 @@ async fn objects_lists_and_refusals_say_what_json_says() {
         assert_eq!(list, expected, "{query}");
     }
     let missing = format!("{PODS}/c");
-    let refusal = get(&server, &missing, ALONE).await;
-    let status = refusal.object();
-    assert_eq!(refusal.0, StatusCode::NOT_FOUND);
+    let rejection = get(&server, &missing, ALONE).await;
+    let status = rejection.object();
+    assert_eq!(rejection.0, StatusCode::NOT_FOUND);
     assert_eq!(status["message"], "pods \"c\" not found");
     assert_eq!(status["details"], json!({"name": "c", "kind": "pods"}));
     // What is found out before anybody knows what the request is about.
-    let refusal = get(&server, &format!("{PODS}?limit=x"), ALONE).await;
+    let rejection = get(&server, &format!("{PODS}?limit=x"), ALONE).await;
     assert_eq!(
-        (refusal.0.as_u16(), &refusal.object()["code"]),
+        (rejection.0.as_u16(), &rejection.object()["code"]),
         (400, &json!(400))
     );
     let watch = format!("{PODS}?watch=1");
-    let refusal = get(&server, &watch, "application/yaml").await;
-    assert_eq!(refusal.0, StatusCode::NOT_ACCEPTABLE);
+    let rejection = get(&server, &watch, "application/yaml").await;
+    assert_eq!(rejection.0, StatusCode::NOT_ACCEPTABLE);
     let table = format!("{ALONE};as=Table;g=meta.k8s.io;v=v1");
-    let refusal = get(&server, PODS, &table).await;
-    assert_eq!(refusal.0, StatusCode::NOT_ACCEPTABLE);
-    assert_eq!(refusal.1, "application/json");
+    let rejection = get(&server, PODS, &table).await;
+    assert_eq!(rejection.0, StatusCode::NOT_ACCEPTABLE);
+    assert_eq!(rejection.1, "application/json");
     for path in ["/api", "/apis", "/apis/apps", "/apis/apps/v1"] {
         let document = get(&server, path, ALONE).await.object();
         let expected = get(&server, path, "application/json").await;
@@ -149,9 +149,9 @@ async fn custom_resources_are_json_and_their_metadata_protobuf() {
         &format!("{path}/scale"),
         &format!("{GADGETS}?watch=1"),
     ] {
-        let refusal = get(&server, path, ALONE).await;
-        assert_eq!(refusal.0, StatusCode::NOT_ACCEPTABLE, "{path}");
-        assert_eq!(refusal.object()["reason"], "NotAcceptable", "{path}");
+        let rejection = get(&server, path, ALONE).await;
+        assert_eq!(rejection.0, StatusCode::NOT_ACCEPTABLE, "{path}");
+        assert_eq!(rejection.object()["reason"], "NotAcceptable", "{path}");
     }
     let or_json = format!("{ALONE},application/json");
     let found = get(&server, &path, &or_json).await;
@@ -226,8 +226,8 @@ async fn bodies_are_understood_wherever_clients_send_them() {
         assert_eq!(created.0, StatusCode::CREATED);
     }
     let post = async |path: &str, body: Value| {
-        let answer = ask(&server, Method::POST, path, ALONE, &body).await;
-        (answer.0.as_u16(), answer.object())
+        let response = ask(&server, Method::POST, path, ALONE, &body).await;
+        (response.0.as_u16(), response.object())
     };
     let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "a"},
         "target": {"kind": "Node", "name": "n"}});

@@ -15,7 +15,7 @@ async fn servers(count: usize, hard: Value) -> Vec<Arc<Server>> {
     let store = MemoryStore::default();
     let mut servers = Vec::new();
     for _ in 0..count {
-        let admission = |reader| vec![api_server::resource_quota(reader)];
+        let admission = |reader| vec![admission::resource_quota(reader)];
         servers.push(Arc::new(start_over(store.clone(), admission).await));
     }
     let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": hard}});
@@ -40,13 +40,15 @@ fn pod(name: &str) -> Value {
 }
 
 /// How many of these succeeded; all others must have been refused by the quota.
-fn made(answers: Vec<Result<Value, Status>>) -> usize {
-    let refused = answers.iter().filter_map(|answer| answer.as_ref().err());
+fn made(responses: Vec<Result<Value, Status>>) -> usize {
+    let refused = responses
+        .iter()
+        .filter_map(|response| response.as_ref().err());
     for status in refused {
         assert_eq!(status.code, 403, "{status:?}");
         assert!(status.message.contains("exceeded quota: q, "), "{status:?}");
     }
-    answers.iter().filter(|answer| answer.is_ok()).count()
+    responses.iter().filter(|response| response.is_ok()).count()
 }
 
 async fn fifty_at_once(masters: usize) {
@@ -56,9 +58,11 @@ async fn fifty_at_once(masters: usize) {
         let (server, path) = (servers[number % masters].clone(), path.clone());
         tokio::spawn(async move { server.post(&path, &pod(&format!("p{number}"))).await })
     });
-    let answers = join_all(creations).await;
-    let answers = answers.into_iter().map(|answer| answer.expect("no panic"));
-    assert_eq!(made(answers.collect()), 10);
+    let responses = join_all(creations).await;
+    let responses = responses
+        .into_iter()
+        .map(|response| response.expect("no panic"));
+    assert_eq!(made(responses.collect()), 10);
     let pods = servers[0].get(&path).await.expect("a list");
     assert_eq!(pods["items"].as_array().map(Vec::len), Some(10));
     let expect = json!({"pods": "10", "requests.cpu": "1"});

@@ -33,7 +33,7 @@ fn wrong_paths(kind: &Kind, root: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_kind_is_reached_where_it_lies_and_nowhere_else() {
+async fn a_kind_is_served_at_its_own_paths_only() {
     let server = start().await;
     let ask = async |verb: Verb, path: &str| {
         let outcome = server.raw(verb, path, "application/json", "{}".into());

@@ -3,13 +3,14 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use api_client::{Call, User, Verb};
+use admission::Admission;
+use api_client::{Call, ObjectReader, User, Verb};
 use api_machinery::Status;
-use api_server::{
-    Admission, ApiServer, Authenticator, Authorizer, Config, Decision, Impersonation, MemoryStore,
-    ObjectReader, PeerCertificates, RequestInfo, Security, Settings, UserInfo,
-};
+use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
 use async_trait::async_trait;
+use auth::{
+    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
+};
 use bytes::Bytes;
 use http::HeaderMap;
 use serde_json::Value;
@@ -109,8 +110,8 @@ impl Server {
             body: Bytes::from(body),
             fence: None,
         };
-        let answer = self.api.backend().call(call).await?;
-        Ok(serde_json::from_slice(&answer).expect("JSON"))
+        let response = self.api.backend().call(call).await?;
+        Ok(serde_json::from_slice(&response).expect("JSON"))
     }
 
     pub async fn get(&self, path: &str) -> Result<Value, Status> {
@@ -147,7 +148,7 @@ impl Server {
         self.raw(Verb::Delete, path, "application/json", body).await
     }
 
-    /// One HTTP/1.1 request; the stream stands behind the answer's head.
+    /// One HTTP/1.1 request; the stream stands behind the response's head.
     pub async fn http(&self, request: &str) -> (String, BufReader<TcpStream>) {
         let mut stream = TcpStream::connect(self.api.address().expect("listens"))
             .await

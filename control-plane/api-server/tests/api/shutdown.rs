@@ -1,4 +1,4 @@
-//! A server that stops answers the requests that it has taken.
+//! A server that stops completes the requests that it has taken.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -22,10 +22,10 @@ async fn a_running_request_sees_what_is_written_after_the_shutdown_began() {
         while TcpStream::connect(address).await.is_ok() {}
         other.post(MAPS, &map("late", "1")).await.expect("create");
         stream.write_all(body.as_bytes()).await.expect("write");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("read");
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("read");
+        response
     };
-    let ((), answer) = tokio::join!(stopping.api.shutdown(), finish);
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let ((), response) = tokio::join!(stopping.api.shutdown(), finish);
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }

@@ -95,9 +95,9 @@ async fn a_key_that_the_json_library_reserves_is_data() {
             let request = format!(
                 "GET {REVISIONS}{name}?includeObject=Object HTTP/1.0\r\nAccept: {accept}\r\n\r\n"
             );
-            let (mut answer, mut stream) = server.http(&request).await;
-            stream.read_to_string(&mut answer).await.expect("read");
-            assert!(answer.contains(KEY), "{answer}");
+            let (mut response, mut stream) = server.http(&request).await;
+            stream.read_to_string(&mut response).await.expect("read");
+            assert!(response.contains(KEY), "{response}");
         }
     }
 }

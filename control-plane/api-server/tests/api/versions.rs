@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_client::Verb;
 use api_machinery::Status;
 use api_server::{MemoryStore, Store};
+use fake_servers::HookServer;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Map, Value, json};
 
-use super::custom::{DEFINITIONS, define};
+use super::custom::{CRDS, define};
 use super::server::{Server, start, start_over};
-use crate::hooks::HookServer;
 
 /// The names of the fields in each version. `v3` swaps two names of `v1`.
 const NAMES: [[&str; 4]; 3] = [
@@ -94,7 +94,7 @@ fn versions(storage: usize) -> Vec<Value> {
 async fn define_links(server: &Server, webhook: &HookServer) {
     let webhook =
         json!({"clientConfig": webhook.client_config(), "conversionReviewVersions": ["v1"]});
-    let definition = json!({
+    let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "links.example.com"},
         "spec": {
@@ -103,11 +103,11 @@ async fn define_links(server: &Server, webhook: &HookServer) {
             "conversion": {"strategy": "Webhook", "webhook": webhook},
         },
     });
-    define(server, &definition).await;
+    define(server, &crd).await;
 }
 
 async fn change_crd(server: &Server, subresource: &str, patch: Value) {
-    let path = format!("{DEFINITIONS}/links.example.com{subresource}");
+    let path = format!("{CRDS}/links.example.com{subresource}");
     server.merge(&path, &patch).await.expect("changed");
 }
 

@@ -1,11 +1,11 @@
-//! What webhooks are told, and how the server lives with those that are slow.
+//! What webhooks are sent, and how the server lives with those that are slow.
 
 use std::sync::Arc;
 
+use fake_servers::patched;
 use futures::future::join_all;
 
 use super::*;
-use crate::hooks::patched;
 
 #[tokio::test]
 async fn a_webhook_sees_the_version_that_it_asked_for() {
@@ -152,7 +152,7 @@ async fn dry_runs_are_refused_where_they_would_have_effects() {
     assert_eq!(asked["userInfo"]["username"], "admin");
 }
 
-/// Writes that a hanging webhook holds must not take the turns of others.
+/// Writes that a hanging webhook holds must not take the seats of others.
 #[tokio::test]
 async fn writes_go_on_beside_a_webhook_that_hangs() {
     const HANGING: usize = 300;
@@ -232,15 +232,15 @@ async fn custom_resources_are_shown_and_changed_like_others() {
         let schema = json!({"type": "object", "properties": {"spec": texts}});
         json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": schema}})
     };
-    let definition = json!({
+    let crd = json!({
         "metadata": {"name": "things.example.com"},
         "spec": {
             "group": "example.com", "scope": "Namespaced", "names": {"plural": "things", "kind": "Thing"},
             "versions": [version("v1", true), version("v2", false)],
         },
     });
-    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    cluster.post(definitions, &definition).await;
+    let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    cluster.post(crds, &crd).await;
     let things = "/apis/example.com/v2/namespaces/default/things";
     while cluster
         .ask(Verb::Get, things, JSON, &Value::Null)
@@ -267,11 +267,11 @@ async fn custom_resources_are_shown_and_changed_like_others() {
 #[tokio::test]
 async fn warnings_reach_the_user_and_annotations_the_audit_log() {
     let cluster = Cluster::start().await;
-    let answer = |request: &Value| {
+    let response = |request: &Value| {
         let allowed = request["name"] == "a";
         json!({"allowed": allowed, "warnings": ["mind this"], "auditAnnotations": {"seen": "yes"}})
     };
-    let server = HookServer::start(answer).await;
+    let server = HookServer::start(response).await;
     let webhook = server.webhook("notes.example.com", &["/configmaps"]);
     configure(&cluster, "validating", "c", vec![webhook]).await;
     let nobody = "system:anonymous";

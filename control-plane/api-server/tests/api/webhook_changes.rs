@@ -1,18 +1,20 @@
 //! What webhooks make of objects.
 
+use fake_servers::patched;
+
 use super::*;
-use crate::hooks::patched;
 
 /// Adds a key to ConfigMaps that have another one.
 async fn adds(key: &'static str, where_there_is: &'static str) -> HookServer {
-    let answer = move |request: &Value| match request["object"]["data"][where_there_is].is_null() {
+    let response = move |request: &Value| match request["object"]["data"][where_there_is].is_null()
+    {
         true => allowed(),
         false => {
             let path = format!("/data/{key}");
             patched(&json!([{"op": "add", "path": path, "value": "yes"}]))
         }
     };
-    HookServer::start(answer).await
+    HookServer::start(response).await
 }
 
 #[tokio::test]
@@ -35,12 +37,12 @@ async fn each_webhook_sees_what_the_one_before_it_did() {
 #[tokio::test]
 async fn what_a_webhook_adds_is_decoded_like_a_clients_object() {
     let cluster = Cluster::start().await;
-    let answer = |_: &Value| {
+    let response = |_: &Value| {
         let container = json!({"name": "added", "image": "i", "unknown": 1, "resources": {"limits": {"cpu": 0.5}}});
         let path = "/spec/initContainers";
         patched(&json!([{"op": "add", "path": path, "value": [container]}]))
     };
-    let server = HookServer::start(answer).await;
+    let server = HookServer::start(response).await;
     let mut webhook = server.webhook("add.example.com", &["/pods"]);
     webhook["rules"][0]["operations"] = json!(["CREATE"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;

@@ -4,11 +4,11 @@ mod webhook_calls;
 mod webhook_changes;
 
 use api_client::Verb;
+use fake_servers::{HookServer, allowed, denied};
 use serde_json::{Value, json};
 
 use super::{MemoryStore, pod};
 use crate::cluster::{Cluster, JSON, MERGE, Outcome, STRATEGIC};
-use crate::hooks::{HookServer, allowed, denied};
 
 const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -37,7 +37,7 @@ async fn create(cluster: &Cluster, path: &str, object: &Value) -> Outcome {
 
 /// Refuses ConfigMaps with certain data, as the webhook of upstream's tests does.
 async fn strict_about_maps() -> HookServer {
-    let answer = |request: &Value| {
+    let response = |request: &Value| {
         let object = match &request["object"] {
             Value::Null => &request["oldObject"],
             object => object,
@@ -47,7 +47,7 @@ async fn strict_about_maps() -> HookServer {
             false => allowed(),
         }
     };
-    HookServer::start(answer).await
+    HookServer::start(response).await
 }
 
 #[tokio::test]
@@ -105,8 +105,8 @@ async fn deletes_can_be_denied_until_the_object_is_right() {
 
 #[tokio::test]
 async fn streams_can_be_denied() {
-    let answer = |_: &Value| denied("attaching to pod 'p' is not allowed");
-    let (cluster, server) = (Cluster::start().await, HookServer::start(answer).await);
+    let response = |_: &Value| denied("attaching to pod 'p' is not allowed");
+    let (cluster, server) = (Cluster::start().await, HookServer::start(response).await);
     cluster.post(PODS, &pod("p")).await;
     let mut webhook = server.webhook("deny.example.com", &["/pods/attach"]);
     webhook["rules"][0]["operations"] = json!(["CONNECT"]);
@@ -131,7 +131,7 @@ async fn a_webhook_that_cannot_be_reached_fails_as_its_policy_says() {
         HookServer::start(|_| allowed()).await,
     );
     let mut webhook = server.webhook("down.example.com", &["/configmaps"]);
-    // Without its bundle nothing vouches for the server.
+    // Without its bundle the server's certificate cannot be verified.
     webhook["clientConfig"]["caBundle"] = Value::Null;
     let made = configure(&cluster, "validating", "c", vec![webhook.clone()]).await;
     assert_eq!(made["webhooks"][0]["failurePolicy"], "Fail");
@@ -198,7 +198,7 @@ async fn configurations_are_never_shown_to_webhooks() {
 }
 
 #[tokio::test]
-async fn definitions_of_custom_resources_can_be_denied() {
+async fn crds_can_be_denied() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| denied("the crd contains unwanted label")).await,
@@ -207,7 +207,7 @@ async fn definitions_of_custom_resources_can_be_denied() {
     let mut webhook = server.webhook("deny.example.com", &[resource]);
     webhook["objectSelector"] = json!({"matchLabels": {"unwanted": "true"}});
     configure(&cluster, "validating", "c", vec![webhook]).await;
-    let definition = json!({
+    let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "things.example.com", "labels": {"unwanted": "true"}},
         "spec": {
@@ -217,7 +217,7 @@ async fn definitions_of_custom_resources_can_be_denied() {
         },
     });
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let outcome = create(&cluster, path, &definition).await;
+    let outcome = create(&cluster, path, &crd).await;
     refused(outcome, 403, "the crd contains unwanted label");
 }
 
@@ -278,7 +278,7 @@ async fn nothing_locks_the_control_plane_out() {
         "no",
     );
     cluster.end().await;
-    // The next one makes its own objects anew, since its certificates are others.
+    // The next one makes its own objects again, since its certificates are others.
     let cluster = Cluster::start_over(store).await;
     refused(
         create(&cluster, MAPS, &map("a", json!({}))).await,

@@ -52,27 +52,27 @@ const MARKS: &[(&str, End)] = &[
     ("authorization.k8s.io/reason", NoMark),
     (
         "autoscaling.alpha.kubernetes.io/behavior",
-        By("control-plane/api-server/src/conversion/autoscaling.rs"),
+        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/conditions",
-        By("control-plane/api-server/src/conversion/autoscaling.rs"),
+        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/current-metrics",
-        By("control-plane/api-server/src/conversion/autoscaling.rs"),
+        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/metrics",
-        By("control-plane/api-server/src/conversion/autoscaling.rs"),
+        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/scale-down-tolerance",
-        By("control-plane/api-server/src/conversion/autoscaling.rs"),
+        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
-        By("control-plane/api-server/src/conversion/autoscaling.rs"),
+        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
     ),
     ("batch.kubernetes.io/controller-uid", WithObject),
     (
@@ -162,7 +162,7 @@ const MARKS: &[(&str, End)] = &[
     ("k8s.io/initial-events-end", NoMark),
     (
         "kube-aggregator.kubernetes.io/automanaged",
-        By("control-plane/api-server/src/aggregation/registration.rs"),
+        By("control-plane/api-server/src/aggregator/registration.rs"),
     ),
     // kubectl's; server-side apply keeps it true.
     (
@@ -198,7 +198,7 @@ const MARKS: &[(&str, End)] = &[
     ),
     (
         "kubernetes.io/legacy-token-last-used",
-        By("control-plane/api-server/src/tokens/legacy.rs"),
+        By("control-plane/auth/src/tokens/legacy.rs"),
     ),
     ("kubernetes.io/legacy-unknown", NoMark),
     ("kubernetes.io/limit-ranger", WithObject),
@@ -414,7 +414,7 @@ fn report(findings: Vec<String>) {
 }
 
 #[test]
-fn every_mark_has_somebody_who_ends_it() {
+fn every_finalizer_label_annotation_and_taint_has_an_owner() {
     let files = product();
     let found: BTreeSet<&str> = files.iter().flat_map(|(_, text)| marks(text)).collect();
     let known: BTreeSet<&str> = MARKS.iter().map(|(name, _)| *name).collect();
@@ -445,7 +445,7 @@ fn every_mark_has_somebody_who_ends_it() {
 
 /// Finalizers hold objects back: the one who takes them off must be a controller that looks at all of them at every start.
 #[test]
-fn finalizers_are_ended_by_controllers() {
+fn finalizers_are_removed_by_controllers() {
     let finalizers = MARKS.iter().filter(|(name, _)| {
         ["-protection", "-finalizer", "job-tracking"]
             .iter()
@@ -463,7 +463,7 @@ fn finalizers_are_ended_by_controllers() {
 }
 
 #[test]
-fn every_condition_has_somebody_who_changes_it() {
+fn every_condition_has_an_owner() {
     let mut findings = Vec::new();
     for (path, text) in product() {
         let row = CONDITIONS.iter().find(|(file, ..)| *file == path);

@@ -3,22 +3,22 @@
 /// Every file that writes conditions, the types that it writes, and when they change.
 pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
-        "control-plane/api-server/src/aggregation/available.rs",
+        "control-plane/api-server/src/aggregator/availability.rs",
         &["Available"],
         "asked again every 30 s, and whenever the Service changes",
     ),
     (
-        "control-plane/api-server/src/conditions.rs",
+        "control-plane/api-server/src/registry/conditions.rs",
         &[],
         "sets what its callers name",
     ),
     (
-        "control-plane/api-server/src/conversion/autoscaling.rs",
+        "control-plane/api-server/src/registry/conversion/autoscaling.rs",
         &[],
         "translates between two versions",
     ),
     (
-        "control-plane/api-server/src/definitions/clean_up.rs",
+        "control-plane/api-server/src/controllers/crd/finalizer.rs",
         &["Terminating"],
         "the clean-up, until the definition goes",
     ),
@@ -38,22 +38,17 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "the scheduler, once no gate is left",
     ),
     (
-        "control-plane/validation/src/signing_request.rs",
+        "control-plane/validation/src/certificate_signing_request.rs",
         &[],
         "keeps the times of what approvers and signers write",
     ),
     (
-        "control-plane/api-server/src/subresources/approval.rs",
-        &[],
-        "a user's decision, for good",
-    ),
-    (
-        "control-plane/api-server/src/subresources/binding.rs",
+        "control-plane/api-server/src/handlers/subresources/binding.rs",
         &["PodScheduled"],
         "a bound pod stays bound",
     ),
     (
-        "control-plane/api-server/src/subresources/eviction.rs",
+        "control-plane/api-server/src/handlers/subresources/eviction.rs",
         &["DisruptionTarget"],
         "the pod goes",
     ),
@@ -85,12 +80,12 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
         "control-plane/controllers/src/deployment/status.rs",
         &["Available", "Progressing", "ReplicaFailure"],
-        "written anew with every status",
+        "rewritten with every status",
     ),
     (
         "control-plane/controllers/src/disruption/budget.rs",
         &["DisruptionAllowed"],
-        "written anew with every status",
+        "rewritten with every status",
     ),
     (
         "control-plane/controllers/src/disruption/stale.rs",
@@ -105,7 +100,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
         "control-plane/controllers/src/namespace/conditions.rs",
         &["NamespaceContentRemaining"],
-        "written anew with every attempt to empty it",
+        "rewritten with every attempt to empty it",
     ),
     (
         "control-plane/controllers/src/node_lifecycle/health.rs",
@@ -125,7 +120,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
         "control-plane/controllers/src/service_cidr.rs",
         &["Ready"],
-        "written anew when the range is deleted",
+        "rewritten when the range is deleted",
     ),
     (
         "control-plane/controllers/src/taint_eviction.rs",
@@ -150,10 +145,10 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
             "NamesAccepted",
             "NonStructuralSchema",
         ],
-        "worked out anew with every change of the definition or of another one",
+        "recomputed with every change of the definition or of another one",
     ),
     (
-        "control-plane/scheduler/src/unplaced.rs",
+        "control-plane/scheduler/src/failure.rs",
         &["PodScheduled"],
         "binding makes it true",
     ),
@@ -178,7 +173,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "the agent, with every status",
     ),
     (
-        "node/src/volumes/claims/grow.rs",
+        "node/src/volumes/claims/expansion.rs",
         &["FileSystemResizePending", "NodeResizeError", "Resizing"],
         "the agent, when the file system has grown",
     ),

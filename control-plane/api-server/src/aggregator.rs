@@ -1,0 +1,241 @@
+//! APIs that other servers serve: an APIService names a group and version, and the Service behind which they are served.
+//!
+//! `Aggregator` keeps a snapshot of all APIServices, which each server rebuilds when one changes. Requests for what another
+//! server serves are handed on to it (`proxy`), also where this server knows the group itself. What all serve together is
+//! one document for clients: `discovery` and `openapi` add the others' parts to this server's own.
+//!
+//! Upstream: `staging/src/k8s.io/kube-aggregator`.
+
+mod availability;
+mod discovery;
+mod error;
+mod identity;
+mod metrics;
+mod openapi;
+mod proxy;
+mod registration;
+mod remote;
+mod resources;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use api_client::{Backend, ObjectReader};
+use api_machinery::ObjectExt;
+use arc_swap::ArcSwap;
+use auth::RequestInfo;
+use dialer::Dialer;
+use futures::StreamExt;
+use rustls::client::ResolvesClientCert;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use crate::registry::snapshot::Registry;
+
+pub use availability::Availability;
+pub(crate) use metrics::AggregatorMetrics;
+pub(crate) use proxy::proxy;
+pub(crate) use remote::{Remote, aggregator_user};
+
+pub(crate) const GROUP: &str = "apiregistration.k8s.io";
+pub(crate) const PLURAL: &str = "apiservices";
+/// How often other servers are asked again what they serve.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// What callers in the process take of one response of an aggregated API.
+pub(crate) const RESPONSE_BYTES_LIMIT: usize = 32 << 20;
+/// Changes that are looked at together.
+const CHANGES_AT_ONCE: usize = 1024;
+
+/// All APIServices, as they were at one moment.
+#[derive(Default)]
+struct Snapshot {
+    /// By group and version: those that other servers serve.
+    remote: HashMap<String, HashMap<String, Arc<Remote>>>,
+    /// By group and version, of all that are served.
+    priorities: HashMap<String, HashMap<String, Priority>>,
+}
+
+/// Where a group stands among groups, and a version in its group: the highest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Priority {
+    group: i64,
+    version: i64,
+}
+
+/// What other servers serve.
+pub(crate) struct Aggregator {
+    dialer: Arc<Dialer>,
+    reader: Arc<dyn ObjectReader>,
+    registry: Arc<Registry>,
+    /// By what other servers know this one.
+    identity: Option<Arc<dyn ResolvesClientCert>>,
+    now: ArcSwap<Snapshot>,
+    metrics: AggregatorMetrics,
+    /// Grows with each change of the snapshot, and whenever a server's discovery changes.
+    changes: Arc<AtomicU64>,
+}
+
+impl Aggregator {
+    pub fn new(
+        dialer: Arc<Dialer>,
+        reader: Arc<dyn ObjectReader>,
+        registry: Arc<Registry>,
+        identity: Option<Arc<dyn ResolvesClientCert>>,
+        metrics: AggregatorMetrics,
+    ) -> Self {
+        Self {
+            dialer,
+            reader,
+            registry,
+            identity,
+            metrics,
+            now: ArcSwap::default(),
+            changes: Arc::default(),
+        }
+    }
+
+    /// Who serves a group and version, if it is not this server.
+    pub fn remote(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
+        let snapshot = self.now.load();
+        if snapshot.remote.is_empty() {
+            return None;
+        }
+        snapshot.remote.get(group)?.get(version).cloned()
+    }
+
+    /// Whether a path is in a group and version that another server serves.
+    pub fn is_remote(&self, path: &str) -> bool {
+        let path = path.strip_prefix("/openapi/v3").unwrap_or(path);
+        let mut segments = path.strip_prefix("/apis/").unwrap_or_default().split('/');
+        let named = segments.next().zip(segments.next());
+        named.is_some_and(|(group, version)| self.remote(group, version).is_some())
+    }
+
+    /// Who serves a request, if it is not this server.
+    pub fn remote_for(&self, info: &RequestInfo) -> Option<Arc<Remote>> {
+        if info.is_resource {
+            return self.remote(&info.group, &info.version);
+        }
+        if self.now.load().remote.is_empty() {
+            return None;
+        }
+        let path = info.path.trim_matches('/');
+        let path = path.strip_prefix("openapi/v3/").unwrap_or(path);
+        let (group, version) = path.strip_prefix("apis/")?.split_once('/')?;
+        self.remote(group, version)
+    }
+
+    /// Who serves a resource in the highest version, if it is not this server.
+    pub fn serves(&self, group: &str, plural: &str) -> Option<Arc<Remote>> {
+        let snapshot = self.now.load();
+        let versions = snapshot.remote.get(group)?;
+        let highest = |lists: &dyn Fn(&Remote) -> bool| {
+            let those = versions.values().filter(|remote| lists(remote));
+            those.max_by_key(|remote| remote.priority.version).cloned()
+        };
+        // Another server may not have reported yet what it serves.
+        let any = || match self.registry.preferred(group, plural) {
+            Some(_) => None,
+            None => highest(&|_| true),
+        };
+        highest(&|remote| remote.lists(plural)).or_else(any)
+    }
+
+    /// Stays the same as long as the parts that others have in documents do.
+    pub fn state(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// Rebuilds the snapshot whenever an APIService changes, until `stop`.
+    pub async fn run(self: Arc<Self>, backend: Arc<dyn Backend>, stop: CancellationToken) {
+        let changes = match backend.watch(GROUP, PLURAL) {
+            Ok(changes) => changes,
+            Err(status) => return tracing::error!(%status, "failed to watch APIServices"),
+        };
+        let mut changes = changes.ready_chunks(CHANGES_AT_ONCE);
+        let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
+        loop {
+            let asked = tokio::select! {
+                changed = changes.next() => match changed {
+                    Some(_) => self.draw(),
+                    None => return,
+                },
+                _ = refresh.tick() => self.now.load().all().cloned().collect(),
+                () = stop.cancelled() => return,
+            };
+            asked.into_iter().for_each(Remote::ask);
+        }
+    }
+
+    /// Returns those whose discovery may have changed.
+    fn draw(&self) -> Vec<Arc<Remote>> {
+        let before = self.now.load();
+        let mut snapshot = Snapshot::default();
+        let mut fresh = Vec::new();
+        for service in self.reader.list(GROUP, PLURAL, None) {
+            let text = |field: &str| service.text(&["spec", field]).to_owned();
+            let number = |field: &str| service.number(&["spec", field]).unwrap_or_default();
+            let (group, version) = (text("group"), text("version"));
+            let priority = Priority {
+                group: number("groupPriorityMinimum"),
+                version: number("versionPriority"),
+            };
+            let priorities = snapshot.priorities.entry(group.clone()).or_default();
+            priorities.insert(version.clone(), priority);
+            self.metrics.record(service.name(), unavailable(&service));
+            // Whoever gave the group of APIServices away could not take it back.
+            if service.map(&["spec", "service"]).is_none() || group == GROUP {
+                continue;
+            }
+            let known = before.remote.get(&group).and_then(|v| v.get(&version));
+            let remote = Arc::new(Remote::of(self, &service, priority, known));
+            if !known.is_some_and(|known| remote.is_like(known)) {
+                fresh.push(remote.clone());
+            }
+            let versions = snapshot.remote.entry(group).or_default();
+            versions.insert(version, remote);
+        }
+        let left = snapshot.names();
+        let gone = before.names();
+        gone.difference(&left)
+            .for_each(|name| self.metrics.forget(name));
+        let concerns_documents = !before.remote.is_empty() || !snapshot.remote.is_empty();
+        self.now.store(Arc::new(snapshot));
+        if concerns_documents {
+            self.changes.fetch_add(1, Ordering::Release);
+        }
+        fresh
+    }
+}
+
+impl Snapshot {
+    fn all(&self) -> impl Iterator<Item = &Arc<Remote>> {
+        self.remote.values().flat_map(|versions| versions.values())
+    }
+
+    /// Those of all APIServices.
+    fn names(&self) -> BTreeSet<String> {
+        let groups = self.priorities.iter();
+        let names = groups.flat_map(|(group, versions)| {
+            let versions = versions.keys();
+            versions.map(move |version| format!("{version}.{group}"))
+        });
+        names.collect()
+    }
+}
+
+/// Why the condition `Available` does not hold; none if it does.
+fn unavailable(service: &Value) -> Option<&str> {
+    let mut conditions = service.list(&["status", "conditions"]).iter();
+    let condition = conditions.find(|c| c.text(&["type"]) == "Available");
+    match condition {
+        Some(condition) if condition.text(&["status"]) == "True" => None,
+        Some(condition) => Some(condition.text(&["reason"])),
+        None => Some("UnknownReason"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,45 @@
+//! Why a request to an aggregated API server failed. Clients and the APIService's condition get these texts, most of which are
+//! upstream's.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use http::StatusCode;
+
+type Cause = Box<dyn Error + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RemoteError {
+    #[error("caBundle: {0}")]
+    CaBundle(#[source] base64::DecodeError),
+    #[error("{0}")]
+    Tls(#[source] Cause),
+    /// One of the two above, kept since the APIService was read.
+    #[error(transparent)]
+    Config(Arc<Self>),
+    #[error("{}", dialer::cause(&**.0))]
+    Request(#[source] Cause),
+    #[error("{path}: {source}")]
+    Invalid { path: String, source: Cause },
+    #[error("bad status from {url}: {}", status.as_u16())]
+    Status { url: String, status: StatusCode },
+    #[error("request timed out")]
+    Timeout,
+    #[error("context deadline exceeded")]
+    CheckTimeout,
+    #[error("failing or missing response from {url}: {source}")]
+    Unavailable { url: String, source: Box<Self> },
+}
+
+impl RemoteError {
+    pub fn request(error: impl Into<Cause>) -> Self {
+        Self::Request(error.into())
+    }
+
+    pub fn invalid(path: &str, error: impl Into<Cause>) -> Self {
+        Self::Invalid {
+            path: path.to_owned(),
+            source: error.into(),
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Other servers' parts of the OpenAPI documents. Version 3 has one document for each group and version, so that only the
+//! index is joined; version 2 is one document.
+//!
+//! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/controllers/openapi`.
+
+use api_machinery::{OpenApiParts, Schema};
+use serde_json::{Map, Value, json};
+
+use super::Aggregator;
+
+impl Aggregator {
+    /// For `/openapi/v3`: adds where the others' documents are.
+    pub fn add_v3_paths(&self, index: &mut Value) {
+        for remote in self.now.load().all() {
+            let discovered = remote.server.discovered.load();
+            if let Some(url) = discovered
+                .as_ref()
+                .and_then(|discovered| discovered.openapi_v3.as_ref())
+            {
+                let path = format!("apis/{}/{}", remote.group, remote.version);
+                index["paths"][path] = json!({"serverRelativeURL": url});
+            }
+        }
+    }
+
+    /// For `/openapi/v2`: adds what the others have.
+    pub fn add_v2(&self, parts: &mut OpenApiParts) {
+        for remote in self.now.load().all() {
+            if let Some(discovered) = &*remote.server.discovered.load() {
+                let (paths, definitions) = (
+                    &discovered.openapi_v2.paths,
+                    &discovered.openapi_v2.definitions,
+                );
+                parts.paths.extend(paths.clone());
+                parts.definitions.extend(definitions.clone());
+            }
+        }
+    }
+}
+
+/// What one server's version 2 document adds to this server's own: the paths below `prefix`, and the types that are not
+/// Kubernetes' own. A type that both have is the same one of Go by its name.
+pub(super) fn part(document: Value, prefix: &str) -> OpenApiParts {
+    let Value::Object(mut document) = document else {
+        return OpenApiParts::default();
+    };
+    let mut taken = |field: &str| match document.remove(field) {
+        Some(Value::Object(entries)) => entries,
+        _ => Map::new(),
+    };
+    let (mut paths, mut definitions) = (taken("paths"), taken("definitions"));
+    paths.retain(|path, _| {
+        let rest = path.strip_prefix(prefix);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    });
+    definitions.retain(|name, _| Schema::global().named(name).is_none());
+    OpenApiParts { paths, definitions }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_api_service_brings_is_added() {
+        let meta = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+        let document = json!({
+            "swagger": "2.0",
+            "paths": {"/apis/a.io/v1/": 1, "/apis/a.io/v1/things": 2, "/apis/a.io/v1beta1/things": 3, "/version/": 4},
+            "definitions": {meta: "theirs", "thing": "theirs"},
+        });
+        let part = part(document, "/apis/a.io/v1");
+        let expect = json!({"/apis/a.io/v1/": 1, "/apis/a.io/v1/things": 2});
+        assert_eq!(Value::Object(part.paths), expect);
+        assert_eq!(Value::Object(part.definitions), json!({"thing": "theirs"}));
+    }
+}

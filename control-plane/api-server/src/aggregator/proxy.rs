@@ -1,0 +1,151 @@
+//! Hands a request on to the server that serves its group, and its response back.
+//!
+//! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apiserver/handler_proxy.go`.
+
+use std::time::Duration;
+
+use api_machinery::Status;
+use auth::{RequestInfo, decode};
+use http::header::{HOST, HeaderValue, LOCATION};
+use http::{Request, StatusCode, Uri};
+use tokio::time::timeout;
+
+use super::error::RemoteError;
+use super::identity;
+use super::remote::{Remote, Transport};
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::{Context, Response};
+use crate::proxy::{Outgoing, Reply, exchange, outgoing_headers, passed_on};
+
+/// How long another server may take to serve discovery: clients ask all of them before they do anything.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Responds as upstream's aggregator: its own errors are plain text, from which clients make a sentence of their own.
+///
+/// # Errors
+/// Those of a request that cannot be sent on.
+pub(crate) async fn proxy(
+    cx: &Context,
+    remote: &Remote,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    if cx.info.is_resource && !is_plain(&cx.info) {
+        let why = "the request path is ambiguous";
+        return Ok(refuse(StatusCode::BAD_REQUEST, why));
+    }
+    if !remote.is_available {
+        return Ok(refuse(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "service unavailable",
+        ));
+    }
+    let transport = match remote.server.transport() {
+        Ok(transport) => transport,
+        Err(error) => return Ok(refuse(StatusCode::INTERNAL_SERVER_ERROR, error)),
+    };
+    let asked = ask(cx, transport, body);
+    let response = match cx.info.is_resource {
+        true => asked.await,
+        false => timeout(DISCOVERY_TIMEOUT, asked)
+            .await
+            .unwrap_or(Err(RemoteError::Timeout)),
+    };
+    let response = match response {
+        Ok(response) => response,
+        Err(error) => return Ok(refuse(StatusCode::SERVICE_UNAVAILABLE, error)),
+    };
+    if response.status.is_redirection() && response.headers.contains_key(LOCATION) {
+        let why = "the backend attempted to redirect this request, which is not permitted";
+        return Ok(refuse(StatusCode::BAD_GATEWAY, why));
+    }
+    Ok(response)
+}
+
+/// Whether every server finds the same object in the path: authorization has checked what this one found. What follows the
+/// subresource names no object, as long as it does not lead back.
+fn is_plain(info: &RequestInfo) -> bool {
+    // `apis`, group, version; resource, name, subresource.
+    let mut checked = 6;
+    if info.in_namespace {
+        checked += 2;
+    }
+    if info.verb == "watch" {
+        checked += 1;
+    }
+    let parts = info.path.trim_matches('/').split('/');
+    parts.enumerate().all(|(i, part)| {
+        let part = decode(part);
+        let is_one = !part.is_empty() && !part.contains('/');
+        (is_one || i >= checked) && !part.split('/').any(|step| matches!(step, "." | ".."))
+    })
+}
+
+async fn ask(
+    cx: &Context,
+    transport: &Transport,
+    body: RequestBody,
+) -> Result<Response, RemoteError> {
+    let upgrade = cx.upgrade.lock().take();
+    let path = match cx.raw_query.as_str() {
+        "" => cx.info.path.clone(),
+        query => format!("{}?{query}", cx.info.path),
+    };
+    let mut request = transport.request(&path, body, upgrade.is_some())?;
+    *request.method_mut() = cx.method.clone();
+    *request.headers_mut() = outgoing_headers(&cx.headers, upgrade.is_some());
+    identity::set_headers(request.headers_mut(), &cx.user);
+    if upgrade.is_none() {
+        let received = transport.client.request(request).await;
+        return received.map(passed_on).map_err(RemoteError::request);
+    }
+    let stream = transport.single.open().await;
+    let stream = stream.map_err(RemoteError::request)?;
+    let request = in_origin_form(request, &transport.authority, &path)?;
+    let reply = exchange(stream, request, upgrade).await;
+    Ok(match reply.map_err(RemoteError::request)? {
+        Reply::Switched(response) => response,
+        Reply::Received(response) => passed_on(response),
+    })
+}
+
+/// As HTTP/1.1 has it on a connection that leads to one server.
+fn in_origin_form(
+    mut request: Request<Outgoing>,
+    authority: &str,
+    path: &str,
+) -> Result<Request<Outgoing>, RemoteError> {
+    *request.uri_mut() = path.parse::<Uri>().map_err(RemoteError::request)?;
+    let host = HeaderValue::from_str(authority).map_err(RemoteError::request)?;
+    request.headers_mut().insert(HOST, host);
+    Ok(request)
+}
+
+fn refuse(code: StatusCode, why: impl std::fmt::Display) -> Response {
+    Response::text(code, format!("{why}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+
+    use super::*;
+
+    #[test]
+    fn only_the_authorized_path_is_proxied() {
+        let check = |rest: &str, expect: bool| {
+            let path = format!("/apis/a.io/v1/{rest}");
+            let info = RequestInfo::parse(&Method::GET, &path, "");
+            assert_eq!(is_plain(&info), expect, "{rest}");
+        };
+        check("namespaces/a/things/b%20c", true);
+        check("namespaces/a/things/b/", true);
+        check("namespaces/a/things/b/proxy/c//d%2Fe", true);
+        check("namespaces/a/things/b/proxy/../../c", false);
+        check("namespaces/a/things/b/proxy/c%2F%2e%2E%2Fd", false);
+        check("namespaces/a%2Fb/things/b/proxy/c%2Fd%2Fe%2Ff", false);
+        check("namespaces/a/things/b%2Fsecret", false);
+        check("namespaces/a/things/..%2F..%2Fother", false);
+        check("namespaces/a/../other/things/b", false);
+        check("namespaces//things/b", false);
+    }
+}

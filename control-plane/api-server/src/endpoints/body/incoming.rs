@@ -1,0 +1,88 @@
+//! A body that is still arriving, of which nobody must read the rest.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use tokio::runtime::Handle;
+
+/// Bytes of an unwanted rest that are taken in,
+const REST_BYTES_LIMIT: usize = 64 << 20;
+/// and for how long.
+const REST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request's body. What its reader leaves over is taken in and thrown away for a while: a connection that is closed while
+/// its client still sends may lose the response, and the client would never learn why it was refused.
+pub(crate) struct IncomingBody {
+    /// None once it has ended.
+    body: Option<Incoming>,
+    /// The client sends nothing before it is asked to (`Expect: 100-continue`).
+    is_held_back: bool,
+}
+
+impl IncomingBody {
+    pub fn new(body: Incoming, is_held_back: bool) -> Self {
+        let ended = body.is_end_stream();
+        Self {
+            body: (!ended).then_some(body),
+            is_held_back,
+        }
+    }
+}
+
+impl Body for IncomingBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        // To be read is to be asked for.
+        self.is_held_back = false;
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(None);
+        };
+        let frame = ready!(Pin::new(body).poll_frame(cx));
+        if !matches!(frame, Some(Ok(_))) {
+            self.body = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body
+            .as_ref()
+            .map_or(SizeHint::with_exact(0), Body::size_hint)
+    }
+}
+
+impl Drop for IncomingBody {
+    fn drop(&mut self) {
+        let Some(body) = self.body.take() else { return };
+        if body.is_end_stream() || self.is_held_back {
+            return;
+        }
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(tokio::time::timeout(REST_TIMEOUT, throw_away(body)));
+        }
+    }
+}
+
+async fn throw_away(mut body: Incoming) {
+    let mut taken = 0;
+    while let Some(Ok(frame)) = body.frame().await {
+        taken += frame.data_ref().map_or(0, Bytes::len);
+        if taken > REST_BYTES_LIMIT {
+            return;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! How objects of the cache stand in a list: as JSON with commas between them, or as protobuf, each behind its length.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use api_machinery::{ProtobufObject, protobuf_item_head_length, put_protobuf_item_head};
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::storage::cache::CachedObject;
+
+/// The form of a list's items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Items {
+    Json,
+    /// Without `kind` and `apiVersion`, as lists of built-in kinds have them.
+    UntypedJson,
+    Protobuf,
+    /// Nothing but the metadata, as protobuf.
+    ProtobufMetadata,
+}
+
+/// One item.
+pub(super) enum Item<'o> {
+    /// A part of bytes that the object keeps.
+    Kept(&'o [u8], &'o Bytes),
+    /// Encoded for this list.
+    New(Bytes),
+}
+
+impl<'o> Item<'o> {
+    fn of(object: Cow<'o, ProtobufObject>, part: fn(&ProtobufObject) -> &[u8]) -> Self {
+        match object {
+            Cow::Borrowed(object) => Self::Kept(part(object), object.bytes()),
+            Cow::Owned(object) => Self::New(object.bytes().slice_ref(part(&object))),
+        }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Kept(part, _) => part,
+            Self::New(bytes) => bytes,
+        }
+    }
+
+    /// The same without a copy.
+    pub fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Kept(part, whole) => whole.slice_ref(part),
+            Self::New(bytes) => bytes,
+        }
+    }
+}
+
+impl Items {
+    /// An object as an item. Empty for one that cannot be shown in this form: it is left out.
+    pub(super) fn of(self, object: &CachedObject) -> Item<'_> {
+        match self {
+            Self::Json => Item::Kept(&object.json, &object.json),
+            Self::UntypedJson => Item::Kept(object.untyped(), &object.json),
+            Self::Protobuf => Item::of(object.protobuf(), ProtobufObject::message),
+            Self::ProtobufMetadata => Item::of(object.protobuf(), ProtobufObject::metadata),
+        }
+    }
+
+    fn length_of(self, object: &CachedObject) -> usize {
+        match self {
+            Self::Json => object.json.len(),
+            Self::UntypedJson => 1 + object.untyped().len(),
+            Self::Protobuf => object.protobuf_lengths().whole,
+            Self::ProtobufMetadata => object.protobuf_lengths().metadata,
+        }
+    }
+
+    /// Writes what stands before an item of `length` bytes.
+    pub(super) fn put_head(self, length: usize, is_first: bool, out: &mut BytesMut) {
+        match self {
+            Self::Json if is_first => {}
+            Self::Json => out.put_u8(b','),
+            Self::UntypedJson if is_first => out.put_u8(b'{'),
+            Self::UntypedJson => out.put_slice(b",{"),
+            _ if length == 0 => {}
+            _ => put_protobuf_item_head(length, out),
+        }
+    }
+
+    /// Bytes of all items of a list and what stands before them.
+    pub(crate) fn length(self, objects: &[Arc<CachedObject>]) -> usize {
+        let lengths = objects.iter().map(|object| self.length_of(object));
+        match self {
+            Self::Json | Self::UntypedJson => {
+                lengths.sum::<usize>() + objects.len().saturating_sub(1)
+            }
+            _ => lengths
+                .filter(|length| *length > 0)
+                .map(|length| protobuf_item_head_length(length) + length)
+                .sum(),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! A list as it is sent: a head, shared objects with what separates them, a tail; put together piece by piece.
+
+use std::sync::{Arc, Weak};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
+
+use super::{Items, UNREAD_TIMEOUT, unread};
+use crate::storage::cache::CachedObject;
+
+/// Bytes that one piece of a list has at least, unless it is the last.
+const CHUNK_BYTES: usize = 56 << 10;
+/// With its last object a piece mostly stays within what TLS sends in one write.
+const CHUNK_CAPACITY: usize = 64 << 10;
+/// A piece begins so far into its memory. TLS copies it to just behind the start of a page, and AMD's processors copy twenty times
+/// slower to an address that is a few bytes further into its page than the source.
+const SKEW: usize = 256;
+/// A list of more bytes is given up when nobody reads it: it holds objects that may have been replaced since.
+const HOLDS_MUCH_BYTES: u64 = 1 << 20;
+
+/// Objects that are still to be sent.
+struct Remaining {
+    objects: std::vec::IntoIter<Arc<CachedObject>>,
+    /// Pieces that were taken before.
+    pieces: u64,
+}
+
+/// None once it was given up.
+type Shared = Mutex<Option<Remaining>>;
+
+/// A list in the storage version, not encoded again: its objects' bytes are copied as they are sent, those of large ones
+/// not even that.
+pub(crate) struct ListBody {
+    head: Bytes,
+    items: Items,
+    left: Arc<Shared>,
+    first: bool,
+    /// What is still to be sent of a large object.
+    large: Bytes,
+    tail: Bytes,
+    remaining: u64,
+}
+
+impl ListBody {
+    /// `head` is what stands before the first item, `tail` what stands behind the last one.
+    pub fn new(
+        head: Bytes,
+        objects: Vec<Arc<CachedObject>>,
+        tail: &'static [u8],
+        items: Items,
+    ) -> Self {
+        let remaining = (head.len() + items.length(&objects) + tail.len()) as u64;
+        let left = Remaining {
+            objects: objects.into_iter(),
+            pieces: 0,
+        };
+        Self {
+            head,
+            items,
+            left: Arc::new(Mutex::new(Some(left))),
+            first: true,
+            large: Bytes::new(),
+            tail: Bytes::from_static(tail),
+            remaining,
+        }
+    }
+
+    /// Bytes that are still to come.
+    pub fn remaining(&self) -> u64 {
+        self.remaining
+    }
+
+    /// Sees that what the list holds is freed when its client stops to read.
+    pub fn end_when_unread(&self) {
+        if self.remaining > HOLDS_MUCH_BYTES {
+            tokio::spawn(give_up_unread(Arc::downgrade(&self.left)));
+        }
+    }
+
+    /// The next piece; an error where the list was given up.
+    pub fn next_chunk(&mut self) -> Option<std::io::Result<Bytes>> {
+        if self.remaining == 0 {
+            return None;
+        }
+        let chunk = self.chunk();
+        self.remaining = match &chunk {
+            Some(chunk) => self.remaining - chunk.len() as u64,
+            None => 0,
+        };
+        Some(chunk.ok_or_else(unread))
+    }
+
+    fn chunk(&mut self) -> Option<Bytes> {
+        let shared = self.left.clone();
+        let mut left = shared.lock();
+        let left = left.as_mut()?;
+        left.pieces += 1;
+        if !self.large.is_empty() {
+            let piece = self.large.len().min(CHUNK_BYTES);
+            return Some(self.large.split_to(piece));
+        }
+        let most = usize::try_from(self.remaining).unwrap_or(usize::MAX);
+        let mut chunk = BytesMut::with_capacity(most.saturating_add(SKEW).min(CHUNK_CAPACITY));
+        chunk.put_bytes(0, SKEW);
+        chunk.advance(SKEW);
+        self.fill(&mut left.objects, &mut chunk, CHUNK_BYTES);
+        Some(chunk.freeze())
+    }
+
+    /// Stops behind `enough` bytes, and before an object that has as many.
+    fn fill(
+        &mut self,
+        objects: &mut std::vec::IntoIter<Arc<CachedObject>>,
+        chunk: &mut BytesMut,
+        enough: usize,
+    ) {
+        chunk.put_slice(&std::mem::take(&mut self.head));
+        let mut taken = 0;
+        while chunk.len() < enough {
+            let Some(object) = objects.as_slice().get(taken) else {
+                chunk.put_slice(&std::mem::take(&mut self.tail));
+                break;
+            };
+            taken += 1;
+            let is_first = std::mem::replace(&mut self.first, false);
+            let item = self.items.of(object);
+            let length = item.bytes().len();
+            self.items.put_head(length, is_first, chunk);
+            if length >= enough {
+                self.large = item.into_bytes();
+                break;
+            }
+            chunk.put_slice(item.bytes());
+        }
+        // Not between the copies: each release would wait for the copy before it.
+        objects.take(taken).for_each(drop);
+    }
+
+    /// All of it at once.
+    pub fn into_bytes(mut self) -> Bytes {
+        let mut all = BytesMut::with_capacity(usize::try_from(self.remaining).unwrap_or(0));
+        if let Some(mut left) = self.left.clone().lock().take() {
+            self.fill(&mut left.objects, &mut all, usize::MAX);
+        }
+        all.freeze()
+    }
+}
+
+async fn give_up_unread(left: Weak<Shared>) {
+    let mut before = 0;
+    loop {
+        tokio::time::sleep(UNREAD_TIMEOUT).await;
+        match left.upgrade() {
+            Some(left) if is_read(&left, &mut before) => {}
+            _ => return,
+        }
+    }
+}
+
+/// Whether pieces were taken since `before` was noted; gives up what is left if not.
+fn is_read(left: &Shared, before: &mut u64) -> bool {
+    let mut left = left.lock();
+    let pieces = left.as_ref().map_or(0, |left| left.pieces);
+    let is_read = pieces > std::mem::replace(before, pieces);
+    if !is_read {
+        *left = None;
+    }
+    is_read
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::store::Entry;
+
+    #[test]
+    fn a_list_that_nobody_reads_lets_its_objects_go() {
+        let entry = Entry {
+            key: "/a".into(),
+            value: format!(
+                r#"{{"metadata":{{}},"data":"{}"}}"#,
+                "x".repeat(CHUNK_BYTES)
+            )
+            .into(),
+            create_revision: 1,
+            mod_revision: 1,
+            lease: 0,
+        };
+        let object = Arc::new(CachedObject::new("a".into(), &entry).expect("object"));
+        let mut list = ListBody::new("[".into(), vec![object.clone(); 5], b"]", Items::Json);
+        let mut before = 0;
+        for _ in 0..3 {
+            assert!(matches!(list.next_chunk(), Some(Ok(_))));
+            assert!(is_read(&list.left, &mut before));
+        }
+        assert!(!is_read(&list.left, &mut before));
+        assert_eq!(Arc::strong_count(&object), 1);
+        assert!(matches!(list.next_chunk(), Some(Err(_))));
+        assert!(list.next_chunk().is_none());
+    }
+}

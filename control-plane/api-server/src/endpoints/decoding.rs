@@ -1,0 +1,354 @@
+//! From a request's bytes to an object in the form that the pipeline works on: parsed, checked against its type,
+//! pruned, defaulted.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/serializer`.
+
+use api_machinery::{
+    DecodeError, EmptyField, ObjectExt, ObjectMutExt, Schema, Status, StrictError, go_quote,
+    in_document_order, parse_json, strict_decoding_message, value_name,
+};
+use serde_json::Value;
+
+use crate::endpoints::negotiation::{BodyFormat, body_format};
+use crate::endpoints::options::FieldValidation;
+use crate::endpoints::{Context, protobuf};
+use crate::registry::Resource;
+use crate::registry::types::Types;
+
+/// The kind of object that a body should hold.
+pub(crate) struct Expected<'a> {
+    /// `v1`, `apps/v1`.
+    pub api_version: &'a str,
+    pub kind: &'a str,
+}
+
+/// Parses a body by its content type into a value; duplicate fields are reported.
+///
+/// # Errors
+/// 415 for other formats, 400 for what does not parse.
+pub(crate) fn parse(
+    content_type: &str,
+    body: &[u8],
+    expected: &Expected<'_>,
+) -> Result<(Value, Vec<StrictError>), Status> {
+    match body_format(content_type)? {
+        BodyFormat::Json => {
+            let parsed = parse_json(body).map_err(|e| unrecognized(expected.kind, &e.0, body))?;
+            if let Some(error) = misstated(&parsed.value) {
+                return Err(unrecognized(expected.kind, &error, body));
+            }
+            Ok((
+                parsed.value,
+                parsed
+                    .duplicates
+                    .into_iter()
+                    .map(StrictError::Duplicate)
+                    .collect(),
+            ))
+        }
+        BodyFormat::Yaml => {
+            let (value, repeated) = crate::endpoints::yaml::parse(body)
+                .map_err(|e| Status::bad_request(format!("error parsing the body as YAML: {e}")))?;
+            Ok((value, repeated.into_iter().collect()))
+        }
+        BodyFormat::Protobuf => Ok((
+            protobuf::decode(body, expected.api_version, expected.kind)?,
+            Vec::new(),
+        )),
+    }
+}
+
+/// A body that does not even say what it is; `error` is what Go's decoder says of it.
+fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
+    const SUMMARY_BYTES: usize = 30;
+    let start = &body[..body.len().min(SUMMARY_BYTES)];
+    let mut summary = match body.first() {
+        None => "<empty>".to_owned(),
+        Some(b'{') => String::from_utf8_lossy(start).into_owned(),
+        Some(_) => start.iter().map(|b| format!("{b:02x}")).collect(),
+    };
+    if body.len() > SUMMARY_BYTES {
+        summary.push_str(" ...");
+    }
+    Status::bad_request(format!(
+        "the object provided is unrecognized (must be of type {kind}): couldn't get version/kind; json parse error: \
+         {error} ({summary})"
+    ))
+}
+
+/// What Go's decoder says of a body that does not state a kind: that is no object, or whose `apiVersion` or `kind` is no text.
+fn misstated(value: &Value) -> Option<String> {
+    const STATED: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
+    let Value::Object(map) = value else {
+        let found = value_name(value);
+        return Some(format!(
+            "json: cannot unmarshal {found} into Go value of type {STATED}"
+        ));
+    };
+    let (field, value) = map.iter().find(|(field, value)| {
+        matches!(field.as_str(), "apiVersion" | "kind") && !(value.is_string() || value.is_null())
+    })?;
+    let found = value_name(value);
+    Some(format!(
+        "json: cannot unmarshal {found} into Go struct field .{field} of type string"
+    ))
+}
+
+/// Decodes the body of a write of `resource`.
+///
+/// # Errors
+/// 400 or 415 for bodies that are no such object; with `fieldValidation=Strict` also for fields that it does not have.
+pub(crate) fn object(
+    cx: &Context,
+    resource: &Resource,
+    validation: FieldValidation,
+    body: &[u8],
+) -> Result<Value, Status> {
+    let expected = Expected {
+        api_version: &resource.api_version,
+        kind: &resource.kind.kind,
+    };
+    let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
+    let given = value.kind().to_owned();
+    let kind = match resource.kind.is_custom() && !given.is_empty() {
+        // It is checked with the rest of the object.
+        true => &*given,
+        false => expected.kind,
+    };
+    check_kind(&mut value, &Expected { kind, ..expected })?;
+    let mut found = duplicates;
+    let mut empty = Vec::new();
+    let fields = complete_telling(resource, &mut value, &mut empty, |error| {
+        not_handled(&expected, &error.to_string())
+    });
+    found.extend(fields?);
+    cx.recorder.stated_empty(empty);
+    in_document_order(body, &mut found);
+    report(cx, validation, &found, &expected)?;
+    Ok(value)
+}
+
+/// Checks a value against the resource's type and applies all defaults.
+pub(crate) fn complete(resource: &Resource, value: &mut Value) -> Result<Vec<StrictError>, Status> {
+    complete_or(resource, value, |error| malformed(resource, error))
+}
+
+/// As [`complete`], for the result of a server-side apply: a custom resource keeps its nulls.
+pub(crate) fn complete_applied(
+    resource: &Resource,
+    value: &mut Value,
+) -> Result<Vec<StrictError>, Status> {
+    let Types::Custom(version) = &resource.types else {
+        return complete(resource, value);
+    };
+    value.remove_field(&["metadata", "selfLink"]);
+    let found = version.schema.complete_applied(value);
+    found.map_err(|error| malformed(resource, &error))
+}
+
+fn malformed(resource: &Resource, error: &DecodeError) -> Status {
+    let expected = Expected {
+        api_version: &resource.api_version,
+        kind: &resource.kind.kind,
+    };
+    not_handled(&expected, &error.to_string())
+}
+
+/// As [`complete`], with the caller's own error for a value that does not fit its type.
+pub(crate) fn complete_or(
+    resource: &Resource,
+    value: &mut Value,
+    refuse: impl FnOnce(&DecodeError) -> Status,
+) -> Result<Vec<StrictError>, Status> {
+    complete_telling(resource, value, &mut Vec::new(), refuse)
+}
+
+/// As [`complete_or`]; also returns which empty lists and maps the value is without now.
+pub(crate) fn complete_telling(
+    resource: &Resource,
+    value: &mut Value,
+    empty: &mut Vec<EmptyField>,
+    refuse: impl FnOnce(&DecodeError) -> Status,
+) -> Result<Vec<StrictError>, Status> {
+    let found = resource.types.complete(value, empty);
+    let found = found.map_err(|error| refuse(&error))?;
+    value.remove_field(&["metadata", "selfLink"]);
+    if resource.before_rules().is_none() {
+        // An empty list is a choice: it gets no default.
+        empty.iter().for_each(|field| field.put_back(value, None));
+        resource.strategy().default(value);
+        empty.iter().for_each(|field| field.take_out(value));
+    }
+    Ok(found)
+}
+
+/// Warns of, refuses, or ignores fields that a type does not have.
+pub(crate) fn report(
+    cx: &Context,
+    validation: FieldValidation,
+    found: &[StrictError],
+    expected: &Expected<'_>,
+) -> Result<(), Status> {
+    match validation {
+        _ if found.is_empty() => Ok(()),
+        FieldValidation::Ignore => Ok(()),
+        FieldValidation::Warn => {
+            let warnings = found.iter().flat_map(StrictError::warnings);
+            warnings.for_each(|warning| cx.warn(warning));
+            Ok(())
+        }
+        FieldValidation::Strict => Err(not_handled(expected, &strict_decoding_message(found))),
+    }
+}
+
+fn not_handled(expected: &Expected<'_>, why: &str) -> Status {
+    let kind = expected.kind;
+    let version = expected.api_version.rsplit('/').next().unwrap_or_default();
+    Status::bad_request(format!(
+        "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
+    ))
+}
+
+/// Sees that the object says what it is, and that it is what the URL says.
+pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(), Status> {
+    let Some(map) = value.as_object_mut() else {
+        let why = misstated(value).unwrap_or_default();
+        return Err(unrecognized(expected.kind, &why, &[]));
+    };
+    for (field, default) in [
+        ("apiVersion", expected.api_version),
+        ("kind", expected.kind),
+    ] {
+        let slot = map.entry(field).or_insert(Value::Null);
+        if slot.is_null() || slot.as_str() == Some("") {
+            *slot = default.into();
+        }
+    }
+    let found = Expected {
+        api_version: value.api_version(),
+        kind: value.kind(),
+    };
+    match (found.api_version, found.kind) == (expected.api_version, expected.kind) {
+        true => Ok(()),
+        false => Err(foreign(&found, expected)),
+    }
+}
+
+/// The error for an object of another kind or version than the URL's.
+fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
+    let target = package(expected);
+    let source =
+        package(found).filter(|source| target.is_some_and(|t| scheme(t) == scheme(source)));
+    let version = found.api_version.rsplit('/').next().unwrap_or_default();
+    let why = match (source, target) {
+        (None, Some(target)) => format!(
+            "no kind {} is registered for version {} in scheme {:?}",
+            go_quote(found.kind),
+            go_quote(found.api_version),
+            scheme(target)
+        ),
+        (Some(source), Some(target)) if (source, found.kind) != (target, expected.kind) => format!(
+            "converting ({version}.{}) to ({target}.{}): unknown conversion",
+            found.kind, expected.kind
+        ),
+        _ => {
+            return Status::bad_request(format!(
+                "the API version in the data ({}) does not match the expected API version ({})",
+                found.api_version, expected.api_version
+            ));
+        }
+    };
+    Status::bad_request(format!(
+        "{} in version {} cannot be handled as a {}: {why}",
+        found.kind,
+        go_quote(version),
+        expected.kind
+    ))
+}
+
+/// Upstream's package of a built-in kind; none for what no built-in API has in that version.
+fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
+    let (group, version) = stated
+        .api_version
+        .rsplit_once('/')
+        .unwrap_or(("", stated.api_version));
+    Schema::global().kind(group, version, stated.kind)?;
+    match group {
+        "" | "events.k8s.io" => Some("core"),
+        _ => group.split('.').next(),
+    }
+}
+
+/// Where upstream registers the kinds of a package; its messages name the place.
+fn scheme(package: &str) -> &'static str {
+    match package {
+        "apiextensions" => "k8s.io/apiextensions-apiserver/pkg/apiserver/apiserver.go:55",
+        "apiregistration" => "k8s.io/kube-aggregator/pkg/apiserver/scheme/scheme.go:28",
+        _ => "pkg/api/legacyscheme/scheme.go:30",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const POD: Expected<'static> = Expected {
+        api_version: "v1",
+        kind: "Pod",
+    };
+
+    #[test]
+    fn another_kind_is_refused_in_upstreams_words() {
+        for (mut object, expected) in [
+            (json!({}), None),
+            (json!({"apiVersion": "v1", "kind": "Pod"}), None),
+            (
+                json!({"kind": "Other"}),
+                Some(
+                    r#"Other in version "v1" cannot be handled as a Pod: no kind "Other" is registered for version "v1" in scheme "pkg/api/legacyscheme/scheme.go:30""#,
+                ),
+            ),
+            (
+                json!({"apiVersion": "example.com/v9"}),
+                Some(
+                    r#"Pod in version "v9" cannot be handled as a Pod: no kind "Pod" is registered for version "example.com/v9" in scheme "pkg/api/legacyscheme/scheme.go:30""#,
+                ),
+            ),
+            (
+                json!({"kind": "ConfigMap"}),
+                Some(
+                    r#"ConfigMap in version "v1" cannot be handled as a Pod: converting (v1.ConfigMap) to (core.Pod): unknown conversion"#,
+                ),
+            ),
+        ] {
+            let refused = check_kind(&mut object, &POD).err();
+            assert_eq!(refused.map(|status| status.message).as_deref(), expected);
+        }
+        let scaler = |api_version| Expected {
+            api_version,
+            kind: "HorizontalPodAutoscaler",
+        };
+        let mut object = json!({"apiVersion": "autoscaling/v1"});
+        let refused = check_kind(&mut object, &scaler("autoscaling/v2")).expect_err("a version");
+        assert_eq!(
+            refused.message,
+            "the API version in the data (autoscaling/v1) does not match the expected API version (autoscaling/v2)"
+        );
+    }
+
+    #[test]
+    fn a_body_that_states_no_kind_is_shown() {
+        let body = br#"{"apiVersion": 5, "kind": "Job", "metadata": {}}"#;
+        let refused = parse("application/json", body, &POD).expect_err("no version");
+        assert_eq!(
+            refused.message,
+            "the object provided is unrecognized (must be of type Pod): couldn't get version/kind; json parse error: \
+             json: cannot unmarshal number into Go struct field .apiVersion of type string \
+             ({\"apiVersion\": 5, \"kind\": \"Job ...)"
+        );
+        let refused = parse("application/json", b"[]", &POD).expect_err("a list");
+        assert!(refused.message.ends_with("} (5b5d)"), "{refused}");
+    }
+}

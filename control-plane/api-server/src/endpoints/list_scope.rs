@@ -1,0 +1,65 @@
+//! From the path and query of a list, a watch or a deletecollection to the [`Scope`] that the watch cache takes.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/get.go`.
+
+use api_machinery::Status;
+
+use crate::endpoints::Context;
+use crate::endpoints::options::{Query, VersionMatch};
+use crate::registry::Resource;
+use crate::storage::scope::{Keys, ReadRevision, Scope};
+use crate::storage::selection::Selection;
+
+impl Context {
+    /// What a list, a watch or a delete of a collection is about.
+    ///
+    /// # Errors
+    /// 400 or 422 for parameters that mean nothing, or that the kind does not know.
+    pub fn scope(&self, resource: &Resource) -> Result<Scope, Status> {
+        let (info, query) = (&self.info, &self.query);
+        let is_watch = info.verb == "watch";
+        query.check_list(is_watch)?;
+        // A cluster-scoped kind is in no namespace, though the path of a Namespace names one.
+        let namespace = match resource.kind.namespaced {
+            true => info.namespace.as_str(),
+            false => "",
+        };
+        let selection =
+            Selection::new(&resource.kind, &query.label_selector, &query.field_selector)?;
+        let name = match info.is_named {
+            true => Some(info.name.as_str()),
+            false => selection.name(),
+        };
+        if info.is_named && !query.field_selector.is_empty() && selection.name() != name {
+            let why = "fieldSelector metadata.name doesn't match requested name";
+            return Err(Status::bad_request(why));
+        }
+        let mut keys = Keys::in_namespace(namespace);
+        if let Some(name) = name
+            && resource.kind.namespaced != namespace.is_empty()
+        {
+            keys = keys.of_object(name);
+        }
+        Ok(Scope::new(
+            namespace,
+            keys,
+            selection,
+            read_revision(query, is_watch)?,
+        ))
+    }
+}
+
+fn read_revision(query: &Query, is_watch: bool) -> Result<ReadRevision, Status> {
+    let exact = match query.version_match() {
+        _ if is_watch => query.send_initial_events != Some(true),
+        Some(matched) => matched == VersionMatch::Exact,
+        // The pages of a list have always been of one revision.
+        None => query.limit > 0,
+    };
+    Ok(match query.revision()? {
+        None => ReadRevision::Newest,
+        Some(0) => ReadRevision::Any,
+        Some(revision) if exact => ReadRevision::At(revision),
+        Some(revision) => ReadRevision::NotOlderThan(revision),
+    })
+}

@@ -1,0 +1,116 @@
+//! A request and its response, as the pipeline hands them around: HTTP's terms without a connection.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use admission::RequestRecorder;
+use api_machinery::PROTOBUF_MEDIA_TYPE;
+use auth::{PeerCertificates, RequestInfo, UserInfo};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, Method, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
+
+use crate::endpoints::body::{RequestBody, ResponseBody};
+use crate::endpoints::connection::ConnectionGuard;
+use crate::endpoints::negotiation::Accepted;
+use crate::endpoints::options::Query;
+
+/// A request before anything is known of it but its head.
+pub(crate) struct Request {
+    pub method: Method,
+    pub path: String,
+    /// Raw, without the question mark.
+    pub query: String,
+    pub headers: HeaderMap,
+    pub body: RequestBody,
+    pub peer: Option<PeerCertificates>,
+    /// Whom the connection is with; none for callers in the process.
+    pub remote: Option<IpAddr>,
+    pub connection: Option<ConnectionGuard>,
+    /// The user, where the caller is in the process and known.
+    pub user: Option<Arc<UserInfo>>,
+    pub fence: Option<Bytes>,
+    pub upgrade: Option<OnUpgrade>,
+}
+
+/// What the verbs know of the request that they serve.
+pub(crate) struct Context {
+    pub info: RequestInfo,
+    pub method: Method,
+    pub raw_query: String,
+    pub query: Query,
+    pub user: Arc<UserInfo>,
+    pub accepted: Accepted,
+    pub headers: HeaderMap,
+    pub fence: Option<Bytes>,
+    pub upgrade: Mutex<Option<OnUpgrade>>,
+    /// When the request times out; none for streams.
+    pub deadline: Option<Instant>,
+    /// Warnings for the user, annotations for the audit log.
+    pub recorder: Arc<RequestRecorder>,
+}
+
+impl Context {
+    pub fn warn(&self, sentence: impl Into<String>) {
+        self.recorder.warn(sentence);
+    }
+
+    /// The same request, as if it were about something else: for old routes that mean new ones.
+    pub fn about(&self, info: RequestInfo) -> Self {
+        Self {
+            info,
+            method: self.method.clone(),
+            raw_query: self.raw_query.clone(),
+            query: self.query.clone(),
+            user: self.user.clone(),
+            accepted: self.accepted,
+            headers: self.headers.clone(),
+            fence: self.fence.clone(),
+            upgrade: Mutex::default(),
+            deadline: self.deadline,
+            recorder: self.recorder.clone(),
+        }
+    }
+
+    pub fn content_type(&self) -> &str {
+        self.headers
+            .get(CONTENT_TYPE)
+            .and_then(|v| v.to_str().ok())
+            .unwrap_or_default()
+    }
+}
+
+/// A response.
+pub(crate) struct Response {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: ResponseBody,
+}
+
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(crate) const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
+pub(crate) const PROTOBUF: HeaderValue = HeaderValue::from_static(PROTOBUF_MEDIA_TYPE);
+pub(crate) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+
+impl Response {
+    pub fn new(status: StatusCode, content_type: HeaderValue, body: ResponseBody) -> Self {
+        let mut headers = HeaderMap::with_capacity(6);
+        headers.insert(CONTENT_TYPE, content_type);
+        Self {
+            status,
+            headers,
+            body,
+        }
+    }
+
+    pub fn json(status: StatusCode, body: impl Into<Bytes>) -> Self {
+        Self::new(status, JSON, ResponseBody::Bytes(body.into()))
+    }
+
+    pub fn text(status: StatusCode, body: impl Into<Bytes>) -> Self {
+        Self::new(status, TEXT, ResponseBody::Bytes(body.into()))
+    }
+}

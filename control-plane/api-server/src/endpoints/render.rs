@@ -1,0 +1,226 @@
+//! From cached bytes to the form that a client accepts.
+//!
+//! JSON of the stored version is passed on as it is; everything else (another version, protobuf, YAML, Table, metadata alone)
+//! is made here, on demand.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/response.go`.
+
+mod list;
+mod protobuf;
+mod serializer;
+
+use std::sync::Arc;
+
+use api_machinery::{ListMeta, ObjectExt, ProtobufObject, Status};
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use crate::endpoints::body::{Items, ListBody, ResponseBody};
+use crate::endpoints::heavy::HeavyWork;
+use crate::endpoints::negotiation::{Accepted, Format, Shape};
+use crate::endpoints::table::Row;
+use crate::endpoints::{Context, JSON, Response, table};
+use crate::registry::Resource;
+use crate::storage::cache::CachedObject;
+use crate::storage::codec;
+use list::ListPieces;
+use serializer::Serializer;
+
+/// Objects of fewer bytes than this are put into another form at once; more are as the client reads.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// An object in the version that a client asked for, beside the stored one where they differ.
+fn row(resource: &Resource, stored: &[u8]) -> Result<Row, Status> {
+    let stored = codec::decode(stored)?;
+    let mut served = stored.clone();
+    if let Some(conversion) = &resource.conversion {
+        conversion.to_served(&mut served);
+    }
+    Ok(Row { stored, served })
+}
+
+fn version_of(object: &Value) -> ListMeta {
+    ListMeta {
+        resource_version: object.resource_version().to_owned(),
+        ..ListMeta::default()
+    }
+}
+
+/// An object of the cache as a response.
+pub(crate) fn cached(
+    cx: &Context,
+    resource: &Resource,
+    stored: &CachedObject,
+) -> Result<Response, Status> {
+    if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
+        return protobuf::object(StatusCode::OK, cx.accepted.shape, &stored.protobuf());
+    }
+    object(cx, resource, StatusCode::OK, stored.json.clone())
+}
+
+/// An object, in the stored version, as a response.
+pub(crate) fn object(
+    cx: &Context,
+    resource: &Resource,
+    status: StatusCode,
+    stored: Bytes,
+) -> Result<Response, Status> {
+    if cx.accepted.is_plain() && resource.conversion.is_none() && !cx.query.pretty {
+        return Ok(Response::json(status, [&stored[..], b"\n"].concat()));
+    }
+    if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
+        let encoded = ProtobufObject::encode(&stored).map_err(Status::internal_error)?;
+        return protobuf::object(status, cx.accepted.shape, &encoded);
+    }
+    let shaped = event_object(
+        resource,
+        cx.accepted,
+        &cx.query.include_object,
+        true,
+        &stored,
+    )?;
+    value(cx, status, &shaped)
+}
+
+/// Any value as a response, in the format that the client accepts.
+pub(crate) fn value(cx: &Context, status: StatusCode, value: &Value) -> Result<Response, Status> {
+    written(status, cx.accepted.format, cx.query.pretty, value)
+}
+
+fn written(
+    status: StatusCode,
+    format: Format,
+    is_pretty: bool,
+    value: &Value,
+) -> Result<Response, Status> {
+    let Some(serializer) = Serializer::of(format, is_pretty) else {
+        return protobuf::value(status, value);
+    };
+    let body = ResponseBody::Bytes(serializer.document(value)?.into());
+    Ok(Response::new(status, serializer.content_type(), body))
+}
+
+/// A `Status` as the whole response.
+pub(crate) fn status(status: &Status, format: Format, is_pretty: bool) -> Response {
+    let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = rejection(code, format, is_pretty, status.to_json());
+    if let Some(seconds) = status.retry_after_seconds() {
+        response
+            .headers
+            .insert(http::header::RETRY_AFTER, seconds.into());
+    }
+    response
+}
+
+/// A `Status`, given as JSON, as a response in a format.
+fn rejection(status: StatusCode, format: Format, is_pretty: bool, mut json: Vec<u8>) -> Response {
+    if (format != Format::Json || is_pretty)
+        && let Ok(value) = codec::decode(&json)
+        && let Ok(response) = written(status, format, is_pretty, &value)
+    {
+        return response;
+    }
+    json.push(b'\n');
+    Response::json(status, json)
+}
+
+/// An object as an item of a list of a built-in kind, which states the type for all.
+pub(crate) fn untyped(mut object: Value) -> Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|name, _| name != "kind" && name != "apiVersion");
+    }
+    object
+}
+
+/// A value that a watch sends, in protobuf form.
+pub(crate) fn encoded(value: &Value) -> Result<ProtobufObject, Status> {
+    protobuf::encode(value)
+}
+
+/// Objects as a list.
+pub(crate) async fn list(
+    heavy: &HeavyWork,
+    cx: &Context,
+    resource: &Resource,
+    meta: &ListMeta,
+    objects: Vec<Arc<CachedObject>>,
+) -> Result<Response, Status> {
+    if cx.accepted.is_plain() && resource.conversion.is_none() && !cx.query.pretty {
+        let head = format!(
+            "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{},\"items\":[",
+            resource.kind.list_kind,
+            resource.api_version,
+            serde_json::to_string(meta).map_err(Status::internal_error)?
+        );
+        let items = match resource.kind.is_custom() {
+            true => Items::Json,
+            false => Items::UntypedJson,
+        };
+        let body = ListBody::new(head.into(), objects, b"]}\n", items);
+        return Ok(Response::new(
+            StatusCode::OK,
+            JSON,
+            ResponseBody::List(Box::new(body)),
+        ));
+    }
+    let Some(serializer) = Serializer::of(cx.accepted.format, cx.query.pretty) else {
+        return protobuf::list(heavy, cx, resource, meta, objects).await;
+    };
+    let bytes: usize = objects.iter().map(|o| o.json.len()).sum();
+    let mut pieces = ListPieces::new(cx, serializer, resource, meta, objects)?;
+    let body = match bytes < SMALL_BYTES {
+        true => ResponseBody::Bytes(pieces.try_fold(Vec::new(), joined)?.into()),
+        false => ResponseBody::Pieces(Box::new(pieces.map(|p| p.map_err(std::io::Error::other)))),
+    };
+    Ok(Response::new(
+        StatusCode::OK,
+        serializer.content_type(),
+        body,
+    ))
+}
+
+fn joined(mut all: Vec<u8>, piece: Result<Bytes, Status>) -> Result<Vec<u8>, Status> {
+    all.extend_from_slice(&piece?);
+    Ok(all)
+}
+
+/// An object in the form that a client accepts; the columns of a Table are left out of all watch events but the first.
+pub(crate) fn event_object(
+    resource: &Resource,
+    accepted: Accepted,
+    include_object: &str,
+    with_columns: bool,
+    stored: &[u8],
+) -> Result<Value, Status> {
+    Ok(match accepted.shape {
+        Shape::Object | Shape::Discovery(_) => served(resource, stored)?,
+        Shape::Metadata(version) => metadata_only(served(resource, stored)?, version),
+        Shape::Table(version) => {
+            let row = row(resource, stored)?;
+            let meta = version_of(&row.stored);
+            let mut rendered = table::render(resource, &[row], meta, version, include_object)?;
+            if !with_columns {
+                rendered["columnDefinitions"] = Value::Null;
+            }
+            rendered
+        }
+    })
+}
+
+/// A stored object as a value of the served version.
+pub(crate) fn served(resource: &Resource, stored: &[u8]) -> Result<Value, Status> {
+    let mut object = codec::decode(stored)?;
+    if let Some(conversion) = &resource.conversion {
+        conversion.to_served(&mut object);
+    }
+    Ok(object)
+}
+
+fn metadata_only(mut object: Value, version: &str) -> Value {
+    json!({
+        "kind": "PartialObjectMetadata",
+        "apiVersion": format!("meta.k8s.io/{version}"),
+        "metadata": object["metadata"].take(),
+    })
+}

@@ -1,0 +1,155 @@
+//! Lists in forms that are made on demand (YAML, Tables, metadata alone, other versions): piece by piece, as the client
+//! reads.
+
+use std::sync::Arc;
+
+use api_machinery::{IncludeObject, ListMeta, Status, Timestamp};
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::serializer::Serializer;
+use super::{metadata_only, untyped};
+use crate::endpoints::negotiation::Shape;
+use crate::endpoints::table::Columns;
+use crate::endpoints::{Context, table};
+use crate::registry::Resource;
+use crate::registry::conversion::Conversion;
+use crate::storage::cache::CachedObject;
+use crate::storage::codec;
+
+/// Bytes that one piece has at least, unless it is the last,
+const PIECE_BYTES: usize = 64 << 10;
+/// or that the objects have of which it is made: a Table's rows are much smaller.
+const READ_BYTES: usize = 128 << 10;
+
+/// What becomes of each object.
+struct Form {
+    shape: Shape,
+    is_custom: bool,
+    conversion: Option<Conversion>,
+    columns: Columns,
+    include: IncludeObject,
+    now: Timestamp,
+}
+
+impl Form {
+    fn item(&self, stored: &[u8]) -> Result<Value, Status> {
+        let stored = codec::decode(stored)?;
+        let Shape::Table(_) = self.shape else {
+            let served = self.served(stored);
+            return Ok(match self.shape {
+                Shape::Metadata(version) => metadata_only(served, version),
+                _ if self.is_custom => served,
+                _ => untyped(served),
+            });
+        };
+        let served = self
+            .conversion
+            .as_ref()
+            .map(|_| self.served(stored.clone()));
+        let served = served.as_ref().unwrap_or(&stored);
+        table::row(&self.columns, &stored, served, self.include, self.now)
+    }
+
+    fn served(&self, mut object: Value) -> Value {
+        if let Some(conversion) = &self.conversion {
+            conversion.to_served(&mut object);
+        }
+        object
+    }
+}
+
+/// The pieces of a list.
+pub(super) struct ListPieces {
+    serializer: Serializer,
+    form: Form,
+    /// The document up to the first item.
+    head: Vec<u8>,
+    objects: std::iter::Peekable<std::vec::IntoIter<Arc<CachedObject>>>,
+    is_first: bool,
+    ended: bool,
+}
+
+impl ListPieces {
+    /// # Errors
+    /// 400 for an unknown `includeObject`.
+    pub fn new(
+        cx: &Context,
+        serializer: Serializer,
+        resource: &Resource,
+        meta: &ListMeta,
+        objects: Vec<Arc<CachedObject>>,
+    ) -> Result<Self, Status> {
+        let form = Form {
+            shape: cx.accepted.shape,
+            is_custom: resource.kind.is_custom(),
+            conversion: resource.conversion.clone(),
+            columns: Columns::of(resource),
+            include: match cx.accepted.shape {
+                Shape::Table(_) => table::include(&cx.query.include_object)?,
+                _ => IncludeObject::default(),
+            },
+            now: Timestamp::now(),
+        };
+        let document = match form.shape {
+            Shape::Table(version) => table::empty(&form.columns, meta.clone(), version)?,
+            Shape::Metadata(version) => json!({
+                "kind": "PartialObjectMetadataList",
+                "apiVersion": format!("meta.k8s.io/{version}"),
+                "metadata": meta,
+                "items": [],
+            }),
+            _ => json!({
+                "kind": resource.kind.list_kind,
+                "apiVersion": resource.api_version,
+                "metadata": meta,
+                "items": [],
+            }),
+        };
+        let ended = objects.is_empty();
+        let head = match ended {
+            true => serializer.document(&document)?,
+            false => serializer.head(&document)?,
+        };
+        Ok(Self {
+            serializer,
+            form,
+            head,
+            objects: objects.into_iter().peekable(),
+            is_first: true,
+            ended,
+        })
+    }
+
+    fn piece(&mut self) -> Result<Bytes, Status> {
+        let mut piece = std::mem::take(&mut self.head);
+        let mut read = 0;
+        while piece.len() < PIECE_BYTES && read < READ_BYTES {
+            let Some(object) = self.objects.next() else {
+                break;
+            };
+            read += object.json.len();
+            let item = self.form.item(&object.json)?;
+            let is_first = std::mem::replace(&mut self.is_first, false);
+            self.serializer.item(item, is_first, &mut piece)?;
+        }
+        if !self.ended && self.objects.peek().is_none() {
+            self.ended = true;
+            piece.extend_from_slice(self.serializer.tail());
+        }
+        Ok(piece.into())
+    }
+}
+
+impl Iterator for ListPieces {
+    type Item = Result<Bytes, Status>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.ended && self.head.is_empty() {
+            return None;
+        }
+        let piece = self.piece();
+        self.ended |= piece.is_err();
+        Some(piece)
+    }
+}

@@ -1,0 +1,196 @@
+//! Responses in protobuf form.
+//!
+//! The length of a list stands before its items, so that all of them are encoded before the first byte is sent. Small
+//! objects of the cache keep their form; all others are only measured, and encoded again as the client reads.
+
+use std::sync::Arc;
+
+use api_machinery::{
+    ListMeta, PROTOBUF_LIST_TAIL, ProtobufObject, Status, protobuf_item_head_length,
+    protobuf_list_head, put_protobuf_item_head,
+};
+use bytes::{Bytes, BytesMut};
+use http::StatusCode;
+use serde_json::Value;
+
+use crate::endpoints::body::{Items, ListBody, ResponseBody};
+use crate::endpoints::heavy::HeavyWork;
+use crate::endpoints::negotiation::Shape;
+use crate::endpoints::{Context, PROTOBUF, Response};
+use crate::registry::Resource;
+use crate::registry::conversion::Conversion;
+use crate::storage::cache::CachedObject;
+
+/// Bytes of JSON whose encoding takes some milliseconds: more is heavy work.
+const HEAVY_BYTES: usize = 256 << 10;
+/// Objects that are encoded before the task yields.
+const OBJECTS_PER_YIELD: usize = 64;
+/// Bytes that a piece has at least, unless it is the last.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// An encoded object as a response.
+pub(super) fn object(
+    status: StatusCode,
+    shape: Shape,
+    object: &ProtobufObject,
+) -> Result<Response, Status> {
+    if object.bytes().is_empty() {
+        return Err(Status::internal_error("a stored value is not valid JSON"));
+    }
+    let body = match shape {
+        Shape::Metadata(version) => object.partial(version),
+        _ => object.bytes().clone(),
+    };
+    Ok(Response::new(status, PROTOBUF, ResponseBody::Bytes(body)))
+}
+
+/// Any value that names its type as a response.
+pub(super) fn value(status: StatusCode, value: &Value) -> Result<Response, Status> {
+    object(status, Shape::Object, &encode(value)?)
+}
+
+pub(super) fn encode(value: &Value) -> Result<ProtobufObject, Status> {
+    ProtobufObject::encode(value.to_string().as_bytes()).map_err(Status::internal_error)
+}
+
+/// Objects as a list, or as a list of their metadata.
+pub(super) async fn list(
+    heavy: &HeavyWork,
+    cx: &Context,
+    resource: &Resource,
+    meta: &ListMeta,
+    objects: Vec<Arc<CachedObject>>,
+) -> Result<Response, Status> {
+    let (items, api_version, kind) = match cx.accepted.shape {
+        Shape::Metadata(version) => (
+            Items::ProtobufMetadata,
+            format!("meta.k8s.io/{version}"),
+            "PartialObjectMetadataList",
+        ),
+        _ => (
+            Items::Protobuf,
+            resource.api_version.clone(),
+            &*resource.kind.list_kind,
+        ),
+    };
+    let body = match &resource.conversion {
+        None => {
+            let objects = measured(heavy, objects).await?;
+            let length = items.length(&objects);
+            let head = protobuf_list_head(&api_version, kind, meta, length);
+            let is_light = length < PIECE_BYTES || objects.iter().all(|o| o.keeps_protobuf());
+            let mut list = ListBody::new(head, objects, PROTOBUF_LIST_TAIL, items);
+            match is_light {
+                true => ResponseBody::List(Box::new(list)),
+                false => {
+                    ResponseBody::Pieces(Box::new(std::iter::from_fn(move || list.next_chunk())))
+                }
+            }
+        }
+        Some(conversion) => {
+            let converted = Converted {
+                conversion: conversion.clone(),
+                items,
+            };
+            let (length, objects) = converted.clone().measured(heavy, objects).await?;
+            let head = protobuf_list_head(&api_version, kind, meta, length);
+            let pieces = Box::new(converted.pieces(head, objects));
+            ResponseBody::Pieces(pieces).gathered(PIECE_BYTES)
+        }
+    };
+    Ok(Response::new(StatusCode::OK, PROTOBUF, body))
+}
+
+/// The same objects, of each of which it is known how long its protobuf form is.
+async fn measured(
+    heavy: &HeavyWork,
+    objects: Vec<Arc<CachedObject>>,
+) -> Result<Vec<Arc<CachedObject>>, Status> {
+    let is_new = |object: &&Arc<CachedObject>| object.known_protobuf_lengths().is_none();
+    let new = objects.iter().filter(is_new);
+    if new.map(|o| o.json.len()).sum::<usize>() < HEAVY_BYTES {
+        return Ok(objects);
+    }
+    let work = async move {
+        for some in objects.chunks(OBJECTS_PER_YIELD) {
+            for object in some {
+                object.protobuf_lengths();
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(objects)
+    };
+    heavy.run(work).await
+}
+
+/// Objects of another version than the stored one.
+#[derive(Clone)]
+struct Converted {
+    conversion: Conversion,
+    items: Items,
+}
+
+impl Converted {
+    /// An object as an item, with what stands before it.
+    fn put(&self, stored: &CachedObject, out: &mut BytesMut) -> Result<(), Status> {
+        let mut served = stored.parse();
+        self.conversion.to_served(&mut served);
+        let encoded = encode(&served)?;
+        let item = match self.items {
+            Items::ProtobufMetadata => encoded.metadata(),
+            _ => encoded.message(),
+        };
+        out.reserve(protobuf_item_head_length(item.len()) + item.len());
+        put_protobuf_item_head(item.len(), out);
+        out.extend_from_slice(item);
+        Ok(())
+    }
+
+    /// How many bytes the items have.
+    async fn measured(
+        self,
+        heavy: &HeavyWork,
+        objects: Vec<Arc<CachedObject>>,
+    ) -> Result<(usize, Vec<Arc<CachedObject>>), Status> {
+        let bytes: usize = objects.iter().map(|o| o.json.len()).sum();
+        let work = async move {
+            let (mut length, mut item) = (0, BytesMut::new());
+            for some in objects.chunks(OBJECTS_PER_YIELD) {
+                for object in some {
+                    item.clear();
+                    self.put(object, &mut item)?;
+                    length += item.len();
+                }
+                tokio::task::yield_now().await;
+            }
+            Ok((length, objects))
+        };
+        match bytes < HEAVY_BYTES {
+            true => work.await,
+            false => heavy.run(work).await,
+        }
+    }
+
+    fn pieces(
+        self,
+        head: Bytes,
+        objects: Vec<Arc<CachedObject>>,
+    ) -> impl Iterator<Item = std::io::Result<Bytes>> + Send {
+        let mut objects = objects.into_iter();
+        let mut next = Some(BytesMut::from(head));
+        std::iter::from_fn(move || {
+            let mut piece = next.take()?;
+            while piece.len() < PIECE_BYTES {
+                let Some(object) = objects.next() else {
+                    piece.extend_from_slice(PROTOBUF_LIST_TAIL);
+                    return Some(Ok(piece.freeze()));
+                };
+                if let Err(status) = self.put(&object, &mut piece) {
+                    return Some(Err(std::io::Error::other(status)));
+                }
+            }
+            next = Some(BytesMut::new());
+            Some(Ok(piece.freeze()))
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! How documents are written, whole or item by item, with the same bytes either way.
+
+use api_machinery::Status;
+use http::header::HeaderValue;
+use serde_json::{Value, json};
+
+use crate::endpoints::negotiation::Format;
+use crate::endpoints::{JSON, YAML};
+
+/// How a document is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Serializer {
+    Compact,
+    Pretty,
+    Yaml,
+}
+
+/// What stands around the items of a list that is the last field of its document.
+struct Frame {
+    /// The end of a document whose list is empty.
+    empty: &'static str,
+    /// What opens the list in its place,
+    open: &'static str,
+    /// stands between two items,
+    between: &'static str,
+    /// and ends list and document.
+    close: &'static str,
+}
+
+impl Serializer {
+    /// None for protobuf, which is no text.
+    pub fn of(format: Format, is_pretty: bool) -> Option<Self> {
+        match format {
+            Format::Json if is_pretty => Some(Self::Pretty),
+            Format::Json => Some(Self::Compact),
+            Format::Yaml => Some(Self::Yaml),
+            Format::Protobuf => None,
+        }
+    }
+
+    pub fn content_type(self) -> HeaderValue {
+        match self {
+            Self::Compact | Self::Pretty => JSON,
+            Self::Yaml => YAML,
+        }
+    }
+
+    /// A whole document.
+    pub fn document(self, value: &Value) -> Result<Vec<u8>, Status> {
+        match self {
+            // Upstream ends this form with a newline, and not the indented one.
+            Self::Compact => {
+                let mut json = serde_json::to_vec(value).map_err(Status::internal_error)?;
+                json.push(b'\n');
+                Ok(json)
+            }
+            Self::Pretty => serde_json::to_vec_pretty(value).map_err(Status::internal_error),
+            Self::Yaml => crate::endpoints::yaml::write(value)
+                .map(String::into_bytes)
+                .map_err(Status::internal_error),
+        }
+    }
+
+    fn frame(self) -> Frame {
+        let (empty, open, between, close) = match self {
+            Self::Compact => ("[]}\n", "[", ",", "]}\n"),
+            Self::Pretty => ("[]\n}", "[\n", ",\n", "\n  ]\n}"),
+            Self::Yaml => (" []\n", "\n", "", ""),
+        };
+        Frame {
+            empty,
+            open,
+            between,
+            close,
+        }
+    }
+
+    /// A document up to its first item. Its last field is an empty list.
+    pub fn head(self, document: &Value) -> Result<Vec<u8>, Status> {
+        let frame = self.frame();
+        let mut text = self.document(document)?;
+        let end = text.len().saturating_sub(frame.empty.len());
+        if text.get(end..) != Some(frame.empty.as_bytes()) {
+            return Err(Status::internal_error(
+                "the list is not the last field of its document",
+            ));
+        }
+        text.truncate(end);
+        text.extend_from_slice(frame.open.as_bytes());
+        Ok(text)
+    }
+
+    /// One item as it stands in its list, with what separates it from the one before.
+    pub fn item(self, item: Value, is_first: bool, out: &mut Vec<u8>) -> Result<(), Status> {
+        let frame = self.frame();
+        if !is_first {
+            out.extend_from_slice(frame.between.as_bytes());
+        }
+        if self == Self::Compact {
+            return serde_json::to_writer(out, &item).map_err(Status::internal_error);
+        }
+        // Written as the only one of a list at the same depth.
+        let list = self.document(&json!({"i": [item]}))?;
+        let open = self.head(&json!({"i": []}))?.len();
+        let close = list.len().saturating_sub(frame.close.len());
+        out.extend_from_slice(list.get(open..close).unwrap_or_default());
+        Ok(())
+    }
+
+    /// What ends a document that has items.
+    pub fn tail(self) -> &'static [u8] {
+        self.frame().close.as_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn check(items: Vec<Value>) {
+        for serializer in [Serializer::Compact, Serializer::Pretty, Serializer::Yaml] {
+            let document = |items: Vec<Value>| json!({"kind": "List", "metadata": {"resourceVersion": "7"}, "items": items});
+            let whole = serializer
+                .document(&document(items.clone()))
+                .expect("whole");
+            let mut pieces = serializer.head(&document(Vec::new())).expect("head");
+            for (at, item) in items.iter().enumerate() {
+                serializer
+                    .item(item.clone(), at == 0, &mut pieces)
+                    .expect("item");
+            }
+            pieces.extend_from_slice(serializer.tail());
+            assert_eq!(
+                String::from_utf8_lossy(&pieces),
+                String::from_utf8_lossy(&whole),
+                "{serializer:?}"
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn items_are_written_one_by_one_as_in_the_whole(
+            texts in prop::collection::vec("[ -~\\né]{0,100}", 1..4), n in any::<i32>()
+        ) {
+            check(texts.iter().map(|text| json!({
+                "metadata": {"name": text, "labels": {text.clone(): text}, "empty": {}, "none": null},
+                "spec": {"list": [text, n, {"deeper": [[text], []]}], "on": true},
+            })).collect());
+        }
+    }
+}

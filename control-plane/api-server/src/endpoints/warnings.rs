@@ -1,0 +1,74 @@
+//! Warnings for the user, as `Warning` headers: few enough that clients take the response's head.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/warning.go`.
+
+use http::header::{HeaderValue, WARNING};
+
+use crate::endpoints::Response;
+
+/// Characters of all warnings from which on each is shortened, as in Kubernetes,
+const CHARACTERS_LIMIT: usize = 4096;
+/// and to how many.
+const SHORT_CHARACTERS: usize = 256;
+
+/// Puts sentences into `Warning` headers, as kubectl prints them.
+pub(crate) fn add_warnings(response: &mut Response, sentences: &[String]) {
+    for sentence in shown(sentences) {
+        let quoted = sentence
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace(['\r', '\n'], " ");
+        if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+            response.headers.append(WARNING, value);
+        }
+    }
+}
+
+/// All of them where they fit; else the first ones, shortened.
+fn shown(sentences: &[String]) -> impl Iterator<Item = &str> {
+    let mut characters = 0;
+    let fitting = sentences.iter().take_while(|sentence| {
+        characters += sentence.chars().count();
+        characters <= CHARACTERS_LIMIT
+    });
+    let fitting = fitting.count();
+    let is_short = fitting < sentences.len();
+    let mut written = 0;
+    sentences
+        .iter()
+        .enumerate()
+        .map_while(move |(at, sentence)| {
+            if !is_short {
+                return Some(sentence.as_str());
+            }
+            // Those that came before the first that did not fit are there in any case.
+            if at > fitting && written >= CHARACTERS_LIMIT {
+                return None;
+            }
+            let end = sentence.char_indices().nth(SHORT_CHARACTERS);
+            let short = end.map_or(sentence.as_str(), |(end, _)| &sentence[..end]);
+            written += short.chars().count();
+            Some(short)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(lengths: &[usize], expect: &[usize]) {
+        let sentences: Vec<String> = lengths.iter().map(|n| "é".repeat(*n)).collect();
+        let shown: Vec<usize> = shown(&sentences).map(|s| s.chars().count()).collect();
+        assert_eq!(shown, expect, "{lengths:?}");
+    }
+
+    #[test]
+    fn many_or_long_warnings_are_shortened() {
+        check(&[], &[]);
+        check(&[3000, 1096], &[3000, 1096]);
+        check(&[3000, 1097], &[256, 256]);
+        check(&[600_000], &[256]);
+        check(&[300; 100], &[256; 16]);
+        check(&[10; 1000], &[10; 410]);
+    }
+}

@@ -1,0 +1,232 @@
+//! YAML in and out, as another way to write JSON.
+//!
+//! The parser limits nesting, nodes and the number of aliases; what aliases repeat is limited here, since a few hundred of
+//! them can make gigabytes of one text.
+
+mod repeated;
+
+use std::cell::Cell;
+use std::fmt;
+
+use api_machinery::StrictError;
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Number, Value};
+use serde_saphyr::Options;
+use serde_saphyr::options::DuplicateKeyPolicy;
+
+/// Bytes of text that a document may hold once its aliases are replaced by what they stand for.
+const MAX_TEXT_BYTES: usize = 16 * 1024 * 1024;
+
+/// Why a body is not YAML.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum YamlError {
+    #[error(transparent)]
+    Utf8(#[from] std::str::Utf8Error),
+    #[error(transparent)]
+    Parse(Box<serde_saphyr::Error>),
+}
+
+/// A YAML document as JSON. Of a key that occurs more than once the last value counts, and the error names it.
+///
+/// # Errors
+/// What the parser says.
+pub(crate) fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
+    let text = std::str::from_utf8(body)?;
+    let error = match read(text, options(DuplicateKeyPolicy::Error)) {
+        Ok(value) => return Ok((value, None)),
+        Err(error) => error,
+    };
+    let value = read(text, options(DuplicateKeyPolicy::LastWins)).map_err(|_| error)?;
+    let repeated = repeated::repeated(text, options(DuplicateKeyPolicy::LastWins));
+    Ok((value, Some(StrictError::Yaml(repeated))))
+}
+
+/// Numbers as upstream's parser reads them: `0400` is octal.
+fn options(duplicate_keys: DuplicateKeyPolicy) -> Options {
+    serde_saphyr::options! {
+        duplicate_keys: duplicate_keys,
+        legacy_octal_numbers: true,
+    }
+}
+
+fn read(text: &str, options: Options) -> Result<Value, YamlError> {
+    let left = Cell::new(MAX_TEXT_BYTES);
+    serde_saphyr::with_deserializer_from_str_with_options(text, options, |document| {
+        Builder(&left).deserialize(document)
+    })
+    .map_err(|e| YamlError::Parse(Box::new(e)))
+}
+
+/// JSON as a YAML document.
+///
+/// # Errors
+/// What the writer says; never for JSON values.
+pub(crate) fn write(value: &Value) -> Result<String, serde_saphyr::ser::Error> {
+    serde_saphyr::to_string(value)
+}
+
+/// Builds a value as `serde_json` does, and counts the bytes of its texts down.
+#[derive(Clone, Copy)]
+struct Builder<'a>(&'a Cell<usize>);
+
+impl Builder<'_> {
+    fn text<E: Error>(self, text: String) -> Result<String, E> {
+        let left = self.0.get().checked_sub(text.len());
+        self.0.set(left.ok_or_else(|| {
+            E::custom(format!(
+                "the document holds more than {MAX_TEXT_BYTES} bytes of text once its aliases are replaced"
+            ))
+        })?);
+        Ok(text)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Builder<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Builder<'_> {
+    type Value = Value;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("any valid JSON value")
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
+        Ok(Value::Bool(value))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    /// Go writes whole numbers without a point, also those that its YAML parser reads as floats: `1e3`, `008`.
+    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
+        const EXACT: f64 = 9_007_199_254_740_992.0;
+        if value.fract() == 0.0 && value.abs() < EXACT {
+            return Ok((value as i64).into());
+        }
+        Ok(Number::from_f64(value).map_or(Value::Null, Value::Number))
+    }
+
+    fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
+        self.visit_string(value.to_owned())
+    }
+
+    fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
+        self.text(value).map(Value::String)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        self.deserialize(deserializer)
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = access.next_element_seed(self)? {
+            items.push(item);
+        }
+        Ok(Value::Array(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut map = Map::new();
+        while let Some(key) = access.next_key::<String>()? {
+            map.insert(self.text(key)?, access.next_value_seed(self)?);
+        }
+        Ok(Value::Object(map))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn documents_are_what_serde_json_makes_of_them() {
+        for text in [
+            "a: 1\nb: [x, 1.5, null, true, ~]\nc: {d: -3, e: \"\"}\nf: 18446744073709551615\n",
+            "kind: ConfigMap\ndata:\n  1: a\n  yes: b\n  text: |\n    two\n    lines\n",
+            "base: &b {x: 1}\nmore:\n  <<: *b\n  y: 2\ncopy: *b\n",
+            "- .inf\n- 2026-01-01\n- 0x10\n- 0o7\n",
+            "a: [1\n",
+            "",
+        ] {
+            let expect = serde_saphyr::from_str::<Value>(text).map_err(|e| e.to_string());
+            assert_eq!(
+                parse(text.as_bytes())
+                    .map(|p| p.0)
+                    .map_err(|e| e.to_string()),
+                expect,
+                "{text}"
+            );
+        }
+        let mode = parse(b"defaultMode: 0400").expect("valid");
+        assert_eq!(mode.0, json!({"defaultMode": 256}));
+        let aliased = parse(b"a: &x b\nc: *x").expect("valid");
+        assert_eq!(aliased, (json!({"a": "b", "c": "b"}), None));
+    }
+
+    #[test]
+    fn the_last_of_repeated_keys_counts_and_each_is_named() {
+        let text =
+            "a: 1\na: 2\nb:\n- c: x\n  d: &d {e: 1}\n  c: z\nf:\n  <<: *d\n  e: 2\na:\n  g: 3\n";
+        let (value, repeated) = parse(text.as_bytes()).expect("valid");
+        let expect = json!({"a": {"g": 3}, "b": [{"c": "z", "d": {"e": 1}}], "f": {"e": 2}});
+        assert_eq!(value, expect);
+        let lines = [
+            "line 2: key \"a\" already set in map",
+            "line 6: key \"c\" already set in map",
+            "line 11: key \"a\" already set in map",
+        ];
+        let expect = StrictError::Yaml(lines.map(String::from).into());
+        assert_eq!(repeated, Some(expect));
+    }
+
+    #[test]
+    fn whole_numbers_have_no_point() {
+        let left = Cell::new(0);
+        for (number, text) in [(1e3, "1000"), (-2.0, "-2"), (2.5, "2.5")] {
+            let value = Builder(&left).visit_f64::<serde::de::value::Error>(number);
+            assert_eq!(value.expect("a number").to_string(), text);
+        }
+    }
+
+    #[test]
+    fn aliases_do_not_make_gigabytes() {
+        let long = "x".repeat(100_000);
+        let aliases = "*t, ".repeat(40_000);
+        let error = parse(format!("a: &t {long}\nb: [{aliases}]\n").as_bytes())
+            .expect_err("4 GB")
+            .to_string();
+        assert!(
+            error.contains("bytes of text once its aliases are replaced"),
+            "{error}"
+        );
+        let ten = |of: &str| format!("[{}]", [of; 10].join(","));
+        let mut nested = format!("l0: &l0 {}\n", "y".repeat(1000));
+        for level in 1..9 {
+            let list = ten(&format!("*l{}", level - 1));
+            nested += &format!("l{level}: &l{level} {list}\n");
+        }
+        assert!(parse(nested.as_bytes()).is_err());
+    }
+}

@@ -1,0 +1,39 @@
+//! From the authorizer's decision to upstream's 403.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/authorization.go`.
+
+use api_machinery::{DeniedRequest, Status};
+use auth::{Decision, RequestInfo, UserInfo};
+
+use crate::handlers::Core;
+
+impl Core {
+    /// # Errors
+    /// 403 for what the user may not do.
+    pub fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
+        require(&self.authorizer.authorize(user, info), user, info)
+    }
+}
+
+/// # Errors
+/// 403 unless the decision is to allow.
+pub(crate) fn require(
+    decision: &Decision,
+    user: &UserInfo,
+    info: &RequestInfo,
+) -> Result<(), Status> {
+    if decision.is_allowed() {
+        return Ok(());
+    }
+    let denied = DeniedRequest {
+        user: &user.name,
+        verb: info.verb,
+        group: &info.group,
+        resource: &info.resource,
+        subresource: &info.subresource,
+        namespace: &info.namespace,
+        name: &info.name,
+        path: &info.path,
+    };
+    Err(Status::access_denied(&denied, &decision.reason))
+}

@@ -1,0 +1,119 @@
+//! Who owns which field (`metadata.managedFields`), as far as a request changes it.
+//!
+//! Ownership is tracked from an object's first write on. Objects that were stored without owners, by older versions, are tracked
+//! from their first server-side apply on.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
+
+use api_machinery::{
+    ApplyError, FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, StatusCause,
+    Timestamp, format_time, reset_fields,
+};
+use http::header::USER_AGENT;
+use serde_json::Value;
+
+use crate::endpoints::Context;
+use crate::registry::Resource;
+use crate::registry::types::FieldManager;
+
+use crate::registry::manager_versions::{Conversions, ManagerVersions};
+
+const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
+
+/// Who writes: `fieldManager`, or the client's name before the first slash.
+fn manager(cx: &Context) -> &str {
+    if !cx.query.field_manager.is_empty() {
+        return &cx.query.field_manager;
+    }
+    let agent = cx.headers.get(USER_AGENT).and_then(|v| v.to_str().ok());
+    agent
+        .and_then(|a| a.split('/').next())
+        .filter(|a| !a.is_empty())
+        .unwrap_or("unknown")
+}
+
+/// A new object with its first owner.
+pub(crate) fn created(cx: &Context, resource: &Resource, object: Value) -> Value {
+    as_author(cx, resource, None, |author| {
+        resource.types.track(author, None, object)
+    })
+}
+
+/// The changed object with its owners brought up to date.
+pub(crate) fn track(
+    cx: &Context,
+    resource: &Resource,
+    conversions: &Conversions,
+    current: &Value,
+    mut object: Value,
+) -> Value {
+    if current.field(&MANAGED_FIELDS).is_none() {
+        // What a client says of them counts for nothing.
+        object.remove_field(&MANAGED_FIELDS);
+        return object;
+    }
+    as_author(cx, resource, Some(conversions), |author| {
+        resource.types.track(author, Some(current), object)
+    })
+}
+
+/// Does something as who writes through this request.
+fn as_author<T>(
+    cx: &Context,
+    resource: &Resource,
+    conversions: Option<&Conversions>,
+    act: impl FnOnce(&FieldManager<'_>) -> T,
+) -> T {
+    act(&FieldManager {
+        versions: conversions.map(|conversions| ManagerVersions {
+            resource,
+            conversions,
+            namespace: &cx.info.namespace,
+            name: &cx.info.name,
+        }),
+        api_version: &resource.api_version,
+        manager: manager(cx),
+        subresource: &cx.info.subresource,
+        reset: reset_fields(&resource.kind, &cx.info.subresource),
+        now: &format_time(Timestamp::now()),
+    })
+}
+
+/// An applied configuration merged into the current object, or into none.
+///
+/// # Errors
+/// 409 with every conflict unless forced, 400 for a configuration that does not fit, 422 without a field manager.
+pub(crate) fn merge(
+    cx: &Context,
+    resource: &Resource,
+    conversions: &Conversions,
+    current: Option<&Value>,
+    config: &Value,
+) -> Result<Value, Status> {
+    if cx.query.field_manager.is_empty() {
+        let path = FieldPath::root("fieldManager");
+        let error = FieldError::required(&path, "is required for apply patch");
+        return Err(Status::invalid("meta.k8s.io", "PatchOptions", "", &[error]));
+    }
+    let force = cx.query.force == Some(true);
+    let applied = as_author(cx, resource, Some(conversions), |author| {
+        resource.types.apply(author, current, config, force)
+    });
+    let applied =
+        applied.ok_or_else(|| Status::not_implemented("server-side apply of this kind"))?;
+    applied.map_err(|error| {
+        let message = error.to_string();
+        match error {
+            ApplyError::Conflicts(conflicts) => {
+                let causes = conflicts.iter().map(|conflict| StatusCause {
+                    cause_type: "FieldManagerConflict".into(),
+                    message: conflict.cause(),
+                    field: conflict.path.clone(),
+                });
+                Status::apply_conflict(causes.collect(), message)
+            }
+            ApplyError::BadRequest(_) => Status::bad_request(message),
+            ApplyError::Internal(_) => Status::new(500, Reason::Unknown, message),
+        }
+    })
+}

@@ -1,0 +1,160 @@
+//! Paths that are no resources: health, version, metrics, discovery, OpenAPI. One row each.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/routes`.
+
+mod discovery;
+mod encryption;
+mod health;
+mod openapi;
+mod tunnel;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_machinery::Status;
+use http::StatusCode;
+use serde_json::json;
+
+use crate::aggregator;
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::negotiation::{Accepted, Offered};
+use crate::endpoints::{Context, Response};
+use crate::handlers::Core;
+use crate::handlers::extension::{Extension, ExtensionRequest};
+
+/// How long discovery waits to learn of CRDs that other servers have stored.
+const DISCOVERY_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Handler = fn(&Core, &Context, &str) -> Result<Response, Status>;
+
+/// Path prefix and the handler of everything below it (the rest of the path is handed in, without a leading slash).
+const TABLE: &[(&str, Handler)] = &[
+    ("/healthz", health::run),
+    ("/livez", health::run),
+    ("/readyz", health::run),
+    ("/version", version),
+    ("/metrics", metrics),
+    ("/api", discovery::api),
+    ("/apis", discovery::apis),
+    ("/openapi/v2", openapi::v2),
+    ("/openapi/v3", openapi::v3),
+];
+
+/// Handles a request for a path.
+///
+/// # Errors
+/// 404 for paths without a handler, 405 for methods other than GET.
+pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
+    if let Some((extension, rest)) = extension(core, &cx.info.path) {
+        let request = ExtensionRequest {
+            user: &cx.user,
+            method: &cx.method,
+            rest,
+            headers: &cx.headers,
+            body: body.read().await?,
+        };
+        let response = extension.call(request).await?;
+        return Ok(Response::json(StatusCode::OK, response.to_string()));
+    }
+    let path = cx.info.path.clone();
+    let path = path.trim_end_matches('/');
+    if path == encryption::PATH {
+        return encryption::run(core, &cx).await;
+    }
+    if let Some(remote) = core.aggregator.remote_for(&cx.info) {
+        return aggregator::proxy(&cx, &remote, body).await;
+    }
+    if path == tunnel::PATH {
+        return tunnel::accept(core, &cx);
+    }
+    if !matches!(cx.info.verb, "get" | "head") {
+        return Err(Status::method_not_allowed());
+    }
+    if path.is_empty() {
+        return Ok(index(core));
+    }
+    let cx = Context {
+        accepted: Accepted::of(&cx.headers, Offered::ALL).unwrap_or_default(),
+        ..cx
+    };
+    if path.starts_with("/api") || path.starts_with("/openapi") {
+        // Who has seen a CRD on any server finds what it defines. Without a quorum, discovery shows what is known.
+        let _ = tokio::time::timeout(DISCOVERY_SYNC_TIMEOUT, core.caches.catch_up()).await;
+        core.registry.settle(&core.caches).await?;
+    }
+    for (prefix, handler) in TABLE {
+        let Some(rest) = path.strip_prefix(prefix) else {
+            continue;
+        };
+        if rest.is_empty() || rest.starts_with('/') {
+            return handler(core, &cx, rest.trim_start_matches('/'));
+        }
+    }
+    let document = core.documents.iter().find(|(own, _)| *own == path);
+    let (_, document) = document.ok_or_else(Status::no_such_path)?;
+    Ok(Response::json(StatusCode::OK, document().to_string()))
+}
+
+/// Whose path it is, and what follows.
+fn extension<'a>(core: &'a Core, path: &'a str) -> Option<(&'a Arc<dyn Extension>, &'a str)> {
+    core.extensions.iter().find_map(|extension| {
+        let rest = path.strip_prefix(extension.path())?;
+        let below = rest.is_empty() || rest.starts_with('/');
+        below.then(|| (extension, rest.trim_matches('/')))
+    })
+}
+
+fn index(core: &Core) -> Response {
+    let mut paths: Vec<String> = TABLE.iter().map(|(path, _)| (*path).to_owned()).collect();
+    paths.push("/api/v1".into());
+    let served = core.registry.snapshot();
+    let groups = served.table.groups().into_iter();
+    for group in groups.filter(|g| !g.is_empty()) {
+        paths.push(format!("/apis/{group}"));
+        let versions = served.table.versions(group).into_iter();
+        paths.extend(versions.map(|version| format!("/apis/{group}/{version}")));
+    }
+    paths.extend(core.aggregator.paths());
+    paths.sort();
+    paths.dedup();
+    Response::json(StatusCode::OK, json!({"paths": paths}).to_string())
+}
+
+fn version(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> {
+    let body = json!({
+        "major": "1",
+        "minor": "36",
+        "emulationMajor": "1",
+        "emulationMinor": "36",
+        "minCompatibilityMajor": "1",
+        "minCompatibilityMinor": "35",
+        "gitVersion": core.settings.version,
+        "gitCommit": core.settings.commit,
+        "gitTreeState": "clean",
+        "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": "none",
+        "compiler": "rustc",
+        "platform": format!("{}/{}", std::env::consts::OS, platform()),
+    });
+    let body = serde_json::to_vec_pretty(&body).map_err(Status::internal_error)?;
+    Ok(Response::json(StatusCode::OK, body))
+}
+
+/// The machine's architecture in the words that Kubernetes uses.
+fn platform() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+fn metrics(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> {
+    let (reads, writes) = core.flow.waiting();
+    let waiting = [
+        ("readOnly", reads),
+        ("mutating", writes),
+        ("heavy", core.heavy.waiting()),
+    ];
+    Ok(Response::text(StatusCode::OK, core.metrics.text(&waiting)))
+}

@@ -1,0 +1,106 @@
+//! `/api` and `/apis`: what is served, one document per group and version or all of it at once (aggregated).
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
+
+use api_machinery::{
+    AGGREGATED_V2, AGGREGATED_V2BETA1, Status, aggregated_api, aggregated_apis, api_group,
+    api_group_list, api_resource_list, api_versions,
+};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::StatusCode;
+use http::header::{ETAG, HeaderValue, IF_NONE_MATCH, VARY};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::endpoints::body::ResponseBody;
+use crate::endpoints::negotiation::Shape;
+use crate::endpoints::{Context, JSON, Response, render};
+use crate::handlers::Core;
+
+pub(super) fn api(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
+    let served = core.registry.snapshot();
+    match (rest, cx.accepted.shape) {
+        ("", Shape::Discovery(version)) => aggregated(core, cx, "/api", version),
+        ("", _) => document(
+            cx,
+            Some(api_versions(&core.settings.advertise_address.to_string())),
+        ),
+        (version, _) => document(cx, api_resource_list(&served.table, "", version)),
+    }
+}
+
+pub(super) fn apis(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
+    let served = core.registry.snapshot();
+    let table = &served.table;
+    match (rest, rest.split_once('/'), cx.accepted.shape) {
+        ("", _, Shape::Discovery(version)) => aggregated(core, cx, "/apis", version),
+        ("", ..) => {
+            let mut groups = value(api_group_list(table))?;
+            core.aggregator.add_groups(&mut groups);
+            document(cx, Some(groups))
+        }
+        (group, None, _) => {
+            let own = api_group(table, group).map(value).transpose()?;
+            document(cx, core.aggregator.with_versions(group, own))
+        }
+        (_, Some((group, version)), _) => document(cx, api_resource_list(table, group, version)),
+    }
+}
+
+fn form(version: &str) -> &'static str {
+    if version == "v2beta1" {
+        AGGREGATED_V2BETA1
+    } else {
+        AGGREGATED_V2
+    }
+}
+
+fn value(document: impl Serialize) -> Result<Value, Status> {
+    serde_json::to_value(document).map_err(Status::internal_error)
+}
+
+fn document(cx: &Context, document: Option<impl Serialize>) -> Result<Response, Status> {
+    let document = document.ok_or_else(Status::no_such_path)?;
+    render::value(cx, StatusCode::OK, &value(document)?)
+}
+
+/// With an ETag, by which clients keep the document in a cache.
+fn aggregated(core: &Core, cx: &Context, path: &str, version: &str) -> Result<Response, Status> {
+    let (state, served) = (core.aggregator.state(), core.registry.snapshot());
+    let document = served.document_at(state, &format!("{path} {version}"), |served| {
+        let mut document = value(match path {
+            "/api" => aggregated_api(&served.table, form(version)),
+            _ => aggregated_apis(&served.table, form(version)),
+        })?;
+        if path == "/apis" {
+            core.aggregator.add_groups(&mut document);
+        }
+        serde_json::to_vec(&document).map_err(Status::internal_error)
+    })?;
+    let tag = format!("\"{}\"", URL_SAFE_NO_PAD.encode(document.hash));
+    let known = cx
+        .headers
+        .get(IF_NONE_MATCH)
+        .is_some_and(|v| v.as_bytes() == tag.as_bytes());
+    let mut response = match known {
+        true => Response::new(
+            StatusCode::NOT_MODIFIED,
+            JSON,
+            ResponseBody::Bytes(bytes::Bytes::new()),
+        ),
+        false => Response::json(StatusCode::OK, document.body),
+    };
+    let content_type =
+        format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
+    for (name, text) in [
+        (ETAG, tag.as_str()),
+        (http::header::CONTENT_TYPE, &content_type),
+        (VARY, "Accept"),
+    ] {
+        if let Ok(value) = HeaderValue::from_str(text) {
+            response.headers.insert(name, value);
+        }
+    }
+    Ok(response)
+}

@@ -1,0 +1,150 @@
+//! `/healthz`, `/livez`, `/readyz`: whether the server lives, and whether it should get requests.
+//!
+//! They only read what the checks last reported. See docs/adr/0064 for which checks decide the status code.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
+
+use api_machinery::Status;
+use auth::{RequestInfo, Verdict, query_pairs};
+use health::Problem;
+use http::{Method, StatusCode};
+
+use crate::endpoints::{Context, Response};
+use crate::handlers::Core;
+use crate::storage::readiness::{ETCD, INFORMER_SYNC};
+
+/// They pass whenever the server responds at all. `/livez` has no others: the process restarts its own tasks, and a
+/// restart brings back neither a quorum nor disk space.
+const ALWAYS: [&str; 2] = ["ping", "log"];
+const SHUTDOWN: &str = "shutdown";
+/// The checks with which another master would serve a client better. All others only show: a failure that all masters
+/// share, or that requests do not feel, must not empty a load balancer.
+const NOT_READY_ON: [&str; 6] = [
+    ETCD,
+    INFORMER_SYNC,
+    "disk",
+    "watch-cache",
+    "custom-resources",
+    SHUTDOWN,
+];
+
+type Checks = Vec<(&'static str, Option<Problem>)>;
+
+pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
+    let mut path = cx.info.path.trim_matches('/').split('/');
+    let endpoint = path.next().unwrap_or_default();
+    let checks = checks(core);
+    if !rest.is_empty() {
+        let found = checks.iter().find(|(name, _)| *name == rest);
+        return Ok(match &found.ok_or_else(Status::no_such_path)?.1 {
+            None => Response::text(StatusCode::OK, "ok"),
+            Some(problem) => Response::text(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                format!("internal server error: {}\n", reason(problem)),
+            ),
+        });
+    }
+    let query: Vec<_> = query_pairs(&cx.raw_query).collect();
+    let is_excluded = |name: &str| query.iter().any(|(k, v)| k == "exclude" && v == name);
+    // As upstream, the reason is for those who may read the check's own path.
+    let may_see = |name: &str| {
+        let info = RequestInfo::parse(&Method::GET, &format!("/{endpoint}/{name}"), "");
+        matches!(
+            core.authorizer.authorize(&cx.user, &info).verdict,
+            Verdict::Allow
+        )
+    };
+    let (passed, lines) = summary(endpoint, &checks, is_excluded, may_see);
+    let is_verbose = query.iter().any(|(key, _)| key == "verbose");
+    Ok(match (passed, is_verbose) {
+        (true, false) => Response::text(StatusCode::OK, "ok"),
+        (true, true) => Response::text(StatusCode::OK, format!("{lines}{endpoint} check passed\n")),
+        (false, _) => Response::text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("{lines}{endpoint} check failed\n"),
+        ),
+    })
+}
+
+fn checks(core: &Core) -> Checks {
+    let shutdown = core.stopping().then(|| Problem {
+        check: SHUTDOWN.to_owned(),
+        cause: "the master is shutting down".to_owned(),
+        fix: "use another master".to_owned(),
+    });
+    let mut checks: Checks = ALWAYS.map(|name| (name, None)).into();
+    checks.extend(core.health.checks());
+    checks.push((SHUTDOWN, shutdown));
+    checks
+}
+
+fn reason(problem: &Problem) -> String {
+    format!("{}. Fix: {}", problem.cause, problem.fix).replace('\n', " ")
+}
+
+/// Whether the endpoint passes, and a line for each of its checks.
+fn summary(
+    endpoint: &str,
+    checks: &Checks,
+    is_excluded: impl Fn(&str) -> bool,
+    may_see: impl Fn(&str) -> bool,
+) -> (bool, String) {
+    let belongs = |name: &str| match endpoint {
+        "livez" => ALWAYS.contains(&name),
+        "healthz" => name != SHUTDOWN,
+        _ => true,
+    };
+    let (mut passed, mut lines) = (true, String::new());
+    for (name, problem) in checks.iter().filter(|(name, _)| belongs(name)) {
+        let shown = |problem: &Problem| match may_see(name) {
+            true => reason(problem),
+            false => "reason withheld".to_owned(),
+        };
+        lines += &match problem {
+            _ if is_excluded(name) => format!("[+]{name} excluded: ok\n"),
+            None => format!("[+]{name} ok\n"),
+            Some(problem) if NOT_READY_ON.contains(name) => {
+                passed = false;
+                format!("[-]{name} failed: {}\n", shown(problem))
+            }
+            Some(problem) => format!("[!]{name} warning: {}\n", shown(problem)),
+        };
+    }
+    (passed, lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_another_master_does_better_fails_an_endpoint() {
+        #[rustfmt::skip]
+        let table = [
+            ("readyz", "etcd", true, false, "[-]etcd failed: it broke. Fix: repair it\n"),
+            ("readyz", "etcd", false, false, "[-]etcd failed: reason withheld\n"),
+            ("readyz", "disk", true, false, "[-]disk failed: it broke. Fix: repair it\n"),
+            ("readyz", "node-agent", true, true, "[!]node-agent warning: it broke. Fix: repair it\n"),
+            ("readyz", "node-agent", false, true, "[!]node-agent warning: reason withheld\n"),
+            ("readyz", "watch-cache", true, true, "[+]watch-cache excluded: ok\n"),
+            ("readyz", "shutdown", false, false, "[-]shutdown failed: reason withheld\n"),
+            ("healthz", "shutdown", true, true, ""),
+            ("healthz", "etcd", false, false, "[-]etcd failed: reason withheld\n"),
+            ("livez", "etcd", true, true, ""),
+            ("livez", "disk", true, true, ""),
+        ];
+        for (endpoint, name, may_see, passes, line) in table {
+            let problem = Problem {
+                check: name.to_owned(),
+                cause: "it\nbroke".to_owned(),
+                fix: "repair it".to_owned(),
+            };
+            let checks = vec![("ping", None), (name, Some(problem))];
+            assert_eq!(
+                summary(endpoint, &checks, |name| name == "watch-cache", |_| may_see),
+                (passes, format!("[+]ping ok\n{line}")),
+                "{endpoint}"
+            );
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! `/openapi/v2` and `/openapi/v3`: the schema of everything served, made when asked for and kept by clients.
+
+use std::io;
+use std::sync::Arc;
+
+use api_machinery::{
+    OpenApiParts, Status, openapi_v2, openapi_v2_protobuf, openapi_v3_hash, openapi_v3_index,
+    write_openapi_v3,
+};
+use auth::query_pairs;
+use http::StatusCode;
+use http::header::{ACCEPT, CACHE_CONTROL, ETAG, EXPIRES, HeaderValue, IF_NONE_MATCH};
+use serde_json::Value;
+use structural::Crd;
+
+use crate::endpoints::body::ResponseBody;
+use crate::endpoints::{Context, JSON, Response};
+use crate::handlers::Core;
+use crate::registry::crd::CrdInfo;
+use crate::registry::snapshot::RegistrySnapshot;
+
+/// What clients ask for, and what they are answered: `@` is no part of a media type, and Go's parser refuses it.
+const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const V3_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf";
+const FOREVER: HeaderValue = HeaderValue::from_static("public, immutable");
+/// A year ahead, as clients expect of what never changes under its URL.
+const FAR_FUTURE: HeaderValue = HeaderValue::from_static("Fri, 31 Dec 2099 23:59:59 GMT");
+
+pub(super) fn v2(core: &Core, cx: &Context, _rest: &str) -> Result<Response, Status> {
+    let served = core.registry.snapshot();
+    let accept = cx
+        .headers
+        .get(ACCEPT)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or_default();
+    let as_protobuf = accept.contains(V2_PROTOBUF_ACCEPT) || accept.contains(V2_PROTOBUF);
+    let (name, content_type) = match as_protobuf {
+        true => (
+            "/openapi/v2 protobuf",
+            HeaderValue::from_static(V2_PROTOBUF),
+        ),
+        false => ("/openapi/v2", JSON),
+    };
+    let document = served.document_at(core.aggregator.state(), name, |served| {
+        let mut more = custom_parts(served);
+        core.aggregator.add_v2(&mut more);
+        if as_protobuf {
+            return Ok::<_, Status>(openapi_v2_protobuf(&served.table, &more));
+        }
+        let mut document = Vec::new();
+        openapi_v2(&served.table, &more, &mut document).map_err(Status::internal_error)?;
+        Ok(document)
+    })?;
+    let body = ResponseBody::Bytes(document.body);
+    let mut response = Response::new(StatusCode::OK, content_type, body);
+    let tag = format!("\"{}\"", hex::encode_upper(document.hash));
+    if let Some(unchanged) = tagged(cx, &mut response, &tag) {
+        return Ok(unchanged);
+    }
+    Ok(response)
+}
+
+pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
+    let served = core.registry.snapshot();
+    let table = &served.table;
+    if rest.is_empty() {
+        let index = served.document_at(core.aggregator.state(), "/openapi/v3", |served| {
+            let mut index = openapi_v3_index(&served.table);
+            core.aggregator.add_v3_paths(&mut index);
+            Ok::<_, Status>(index.to_string().into_bytes())
+        })?;
+        return Ok(Response::json(StatusCode::OK, index.body));
+    }
+    let accept = cx
+        .headers
+        .get(ACCEPT)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or_default();
+    if accept
+        .split(',')
+        .all(|clause| clause.trim().starts_with(V3_PROTOBUF))
+        && !accept.is_empty()
+    {
+        return Err(Status::not_acceptable(&["application/json"]));
+    }
+    let Some(hash) = openapi_v3_hash(table, rest) else {
+        return Ok(Response::text(StatusCode::NOT_FOUND, ""));
+    };
+    let mut response = Response::json(StatusCode::OK, bytes::Bytes::new());
+    if let Some(unchanged) = tagged(cx, &mut response, &format!("\"{hash}\"")) {
+        return Ok(unchanged);
+    }
+    let document = served.document(&format!("/openapi/v3/{rest}"), |served| {
+        let mut document = Vec::new();
+        let written = match custom_version(served, rest, &mut document) {
+            Some(written) => written.map(|()| true),
+            None => write_openapi_v3(&served.table, rest, &mut document),
+        };
+        match written.map_err(Status::internal_error)? {
+            true => Ok(document),
+            false => Err(Status::no_such_path()),
+        }
+    })?;
+    response.body = ResponseBody::Bytes(document.body);
+    if query_pairs(&cx.raw_query).any(|(key, value)| key == "hash" && value == hash) {
+        response.headers.insert(CACHE_CONTROL, FOREVER);
+        response.headers.insert(EXPIRES, FAR_FUTURE);
+    }
+    Ok(response)
+}
+
+/// The document of a version of custom resources; none for other paths.
+fn custom_version(
+    served: &RegistrySnapshot,
+    path: &str,
+    out: &mut Vec<u8>,
+) -> Option<io::Result<()>> {
+    let (group, version) = path.strip_prefix("apis/")?.split_once('/')?;
+    let kinds = served.table.in_version(group, version);
+    if !kinds.iter().all(|kind| kind.is_custom()) {
+        return None;
+    }
+    let shows = |crd: &&Arc<CrdInfo>| {
+        let mut versions = crd.served.iter();
+        &*crd.spec.group == group && versions.any(|resource| resource.version == version)
+    };
+    let shown: Vec<&Arc<CrdInfo>> = served.crds.values().filter(shows).collect();
+    let objects: Vec<Value> = shown.iter().map(|crd| crd.object.parse()).collect();
+    let definitions: Vec<(&Crd, &Value)> =
+        shown.iter().map(|crd| &*crd.spec).zip(&objects).collect();
+    Some(structural::write_openapi_v3(&definitions, version, out))
+}
+
+/// What custom resources add to the document of everything.
+fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
+    let mut parts = OpenApiParts::default();
+    let shown = served.crds.values().filter(|d| !d.served.is_empty());
+    for crd in shown {
+        let (paths, definitions) = structural::openapi_v2(&crd.spec, &crd.object.parse());
+        parts.paths.extend(paths);
+        parts.definitions.extend(definitions);
+    }
+    parts
+}
+
+/// Sets the tag; returns 304 where the client has that already.
+fn tagged(cx: &Context, response: &mut Response, tag: &str) -> Option<Response> {
+    if let Ok(value) = HeaderValue::from_str(tag) {
+        response.headers.insert(ETAG, value);
+    }
+    let known = cx
+        .headers
+        .get(IF_NONE_MATCH)
+        .is_some_and(|v| v.as_bytes() == tag.as_bytes());
+    known.then(|| {
+        Response::new(
+            StatusCode::NOT_MODIFIED,
+            JSON,
+            ResponseBody::Bytes(bytes::Bytes::new()),
+        )
+    })
+}

@@ -1,0 +1,102 @@
+//! Subresources: one file and one row each. Those that show their object and change a part of it are rows of `validation`'s `subresources.rs`.
+//!
+//! Upstream: `pkg/registry/core/pod/rest`.
+
+mod binding;
+mod connect;
+mod eviction;
+mod network_proxy;
+mod node_connection;
+mod part;
+mod scale;
+
+use std::pin::Pin;
+
+use api_machinery::Status;
+use auth::RequestInfo;
+
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::{Context, Response};
+use crate::handlers::{Core, virtual_resources};
+use crate::registry::Resource;
+
+pub(crate) use binding::bind;
+pub(crate) use node_connection::agent_page;
+
+type Running<'a> = Pin<Box<dyn Future<Output = Result<Response, Status>> + Send + 'a>>;
+type Handler = for<'a> fn(&'a Core, &'a Context, &'a Resource, RequestBody) -> Running<'a>;
+
+macro_rules! handler {
+    ($function:path) => {
+        |core, cx, resource, body| Box::pin($function(core, cx, resource, body))
+    };
+}
+
+/// Plural (`*` for any), subresource, handler.
+const TABLE: &[(&str, &str, Handler)] = &[
+    ("*", "scale", handler!(scale::run)),
+    ("pods", "binding", handler!(binding::run)),
+    ("pods", "eviction", handler!(eviction::run)),
+    ("pods", "log", handler!(node_connection::log)),
+    ("pods", "exec", handler!(node_connection::stream)),
+    ("pods", "attach", handler!(node_connection::stream)),
+    (
+        "pods",
+        "portforward",
+        handler!(node_connection::port_forward),
+    ),
+    ("pods", "proxy", handler!(network_proxy::pod)),
+    ("services", "proxy", handler!(network_proxy::service)),
+    ("nodes", "proxy", handler!(network_proxy::node)),
+];
+
+/// Subresources that are streams.
+const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
+
+/// Whether the response is no object of the API, in whose form the client has a say.
+pub(crate) fn has_own_form(info: &RequestInfo) -> bool {
+    STREAMS.contains(&info.subresource.as_str())
+}
+
+/// Runs a request for a subresource.
+///
+/// # Errors
+/// 404 for those that the kind does not have, 405 for verbs that they do not offer.
+pub(crate) async fn run(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    let info = &cx.info;
+    let row = resource
+        .kind
+        .subresource(&info.subresource)
+        .ok_or_else(|| match resource.kind.is_custom() {
+            true => resource.not_found(&info.name),
+            false => Status::no_such_path(),
+        })?;
+    // Proxies pass on requests that the API itself knows no verb for.
+    let passed_on = info.subresource == "proxy" && cx.method == http::Method::OPTIONS;
+    let offered = passed_on || row.verbs.iter().any(|verb| verb.as_str() == info.verb);
+    if !offered || info.name.is_empty() || (resource.kind.namespaced && info.namespace.is_empty()) {
+        return Err(Status::method_not_allowed());
+    }
+    if let Some(options) = connect::options(&row.kind, cx) {
+        connect::admit(core, cx, resource, options).await?;
+    }
+    let handler = TABLE.iter().find(|(plural, name, _)| {
+        *name == info.subresource && (*plural == "*" || *plural == info.resource)
+    });
+    if let Some((_, _, handler)) = handler {
+        return handler(core, cx, resource, body).await;
+    }
+    if let Some(path) = part::path(resource, &info.subresource) {
+        return part::run(core, cx, resource, path, body).await;
+    }
+    let plural = format!("{}/{}", info.resource, info.subresource);
+    virtual_resources::create(core, cx, resource, &plural, body).await
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,147 @@
+//! `pods/binding`: gives a pod its node, once.
+
+use std::sync::LazyLock;
+
+use admission::Operation;
+use api_machinery::{
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, Timestamp, aggregate_message,
+    format_time,
+};
+use auth::RequestInfo;
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::decoding::Expected;
+use crate::endpoints::{Context, Response, render};
+use crate::handlers::verbs::UpdatePath;
+use crate::handlers::{Core, admission_chain, verbs, virtual_resources};
+use crate::registry::{Resource, conditions};
+
+const EXPECTED: Expected<'static> = Expected {
+    api_version: "v1",
+    kind: "Binding",
+};
+
+static DONE: LazyLock<Value> = LazyLock::new(
+    || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
+);
+
+pub(super) async fn run(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    let binding = virtual_resources::body_of(cx, &EXPECTED, &body.read().await?)?;
+    if binding.name() != cx.info.name {
+        return Err(Status::bad_request(
+            "name in URL does not match name in Binding object",
+        ));
+    }
+    assign(core, cx, resource, binding).await
+}
+
+/// `POST /api/v1/namespaces/N/bindings`, the route from before pods had subresources: the binding names its pod.
+pub(crate) async fn bind(core: &Core, cx: &Context, body: RequestBody) -> Result<Response, Status> {
+    let binding = virtual_resources::body_of(cx, &EXPECTED, &body.read().await?)?;
+    let pods = core.registry.preferred("", "pods");
+    let pods = pods.ok_or_else(Status::no_such_path)?;
+    let of_pod = cx.about(RequestInfo {
+        resource: pods.kind.plural.to_string(),
+        subresource: "binding".into(),
+        name: binding.name().to_owned(),
+        ..cx.info.clone()
+    });
+    assign(core, &of_pod, &pods, binding).await
+}
+
+async fn assign(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    binding: Value,
+) -> Result<Response, Status> {
+    let dry_run = cx.query.dry_run("CreateOptions")?;
+    let (operation, object) = (Operation::Create, Some(binding));
+    let mut attributes =
+        admission_chain::attributes(cx, resource, operation, object, None, dry_run);
+    core.admit(&mut attributes).await?;
+    check(attributes.object.as_ref().unwrap_or(&Value::Null))?;
+    core.validate(&attributes).await?;
+    let binding = attributes.object.unwrap_or_default();
+    let change = |pod: &Value, _: &_| bound(resource, pod, &binding);
+    verbs::update_object(core, cx, resource, UpdatePath::Admitted, &change, dry_run).await?;
+    render::value(cx, StatusCode::CREATED, &DONE)
+}
+
+/// # Errors
+/// For a binding to something else than a node.
+fn check(binding: &Value) -> Result<(), Status> {
+    let mut errors = Vec::new();
+    let target = FieldPath::root("target");
+    let kind = binding.text(&["target", "kind"]);
+    if !matches!(kind, "" | "Node") {
+        let supported = ["<empty>", "Node"];
+        errors.push(FieldError::not_supported(
+            &target.child("kind"),
+            kind,
+            &supported,
+        ));
+    }
+    if binding.text(&["target", "name"]).is_empty() {
+        errors.push(FieldError::required(&target.child("name"), ""));
+    }
+    match errors.is_empty() {
+        true => Ok(()),
+        // Upstream does not make these a 422.
+        false => Err(Status::new(
+            500,
+            Reason::Unknown,
+            aggregate_message(&errors),
+        )),
+    }
+}
+
+fn bound(resource: &Resource, pod: &Value, binding: &Value) -> Result<Value, Status> {
+    let name = pod.name();
+    let refuse = |why: String| Err(Status::conflict("", "pods/binding", name, why));
+    let uid = binding.uid();
+    if !uid.is_empty() && uid != pod.uid() {
+        return Err(Status::precondition_failed(
+            "",
+            "pods",
+            name,
+            "UID",
+            uid,
+            pod.uid(),
+        ));
+    }
+    let version = binding.resource_version();
+    if !version.is_empty() && version != pod.resource_version() {
+        return Err(resource.modified(name));
+    }
+    if pod.is_being_deleted() {
+        return refuse(format!(
+            "pod {name} is being deleted, cannot be assigned to a host"
+        ));
+    }
+    let node = pod.text(&["spec", "nodeName"]);
+    if !node.is_empty() {
+        return refuse(format!("pod {name} is already assigned to node {node:?}"));
+    }
+    if !pod.list(&["spec", "schedulingGates"]).is_empty() {
+        return refuse(format!("pod {name} has non-empty .spec.schedulingGates"));
+    }
+    let mut pod = pod.clone();
+    pod.set(&["spec", "nodeName"], binding.text(&["target", "name"]));
+    pod.remove_field(&["status", "nominatedNodeName"]);
+    for field in ["annotations", "labels"] {
+        for (key, value) in binding.map(&["metadata", field]).into_iter().flatten() {
+            pod.set(&["metadata", field, key], value.clone());
+        }
+    }
+    let condition = json!({"type": "PodScheduled", "status": "True"});
+    conditions::set(&mut pod, condition, &format_time(Timestamp::now()));
+    Ok(pod)
+}

@@ -1,0 +1,316 @@
+//! What the API server asks of a node's agent: logs, exec, attach, port-forward.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api_machinery::{ObjectExt, Reason, Status};
+use auth::{RequestInfo, query_pairs};
+use bytes::Bytes;
+use dialer::{AllowedAddress, Target};
+use http::StatusCode;
+use serde_json::Value;
+
+use crate::endpoints::body::{RequestBody, ResponseBody};
+use crate::endpoints::websocket::WebSocketClient;
+use crate::endpoints::{Context, Response};
+use crate::handlers::{Core, verbs};
+use crate::proxy::{Destination, forward, page};
+use crate::registry::Resource;
+
+/// The port of an agent that does not say.
+const DEFAULT_PORT: u16 = 10250;
+/// In which order a node's addresses are tried.
+const ADDRESS_TYPES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
+/// Parameters of `log` that the agent understands.
+const LOG_PARAMETERS: [&str; 9] = [
+    "follow",
+    "previous",
+    "sinceSeconds",
+    "sinceTime",
+    "timestamps",
+    "tailLines",
+    "limitBytes",
+    "stream",
+    "insecureSkipTLSVerifyBackend",
+];
+/// Parameters of `exec` and `attach`: the API's name, the agent's name.
+const STREAM_PARAMETERS: [(&str, &str); 4] = [
+    ("stdin", "input"),
+    ("stdout", "output"),
+    ("stderr", "error"),
+    ("tty", "tty"),
+];
+
+pub(super) async fn log(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    let pod = verbs::latest(core, cx, resource).await?.parse();
+    let container = container(&pod, parameter(cx, "container").as_deref())?;
+    if pod.text(&["spec", "nodeName"]).is_empty() {
+        return Ok(Response::text(StatusCode::OK, ""));
+    }
+    let pairs = query_pairs(&cx.raw_query)
+        .filter(|(key, _)| LOG_PARAMETERS.contains(&key.as_ref()))
+        .map(|(key, value)| (key.into_owned(), value.into_owned()))
+        .collect::<Vec<_>>();
+    let path = path("containerLogs", &pod, Some(&container), &pairs);
+    let client = WebSocketClient::of(cx).await?;
+    let mut response = forward(&core.dialer, cx, to_agent(core, &pod, path)?, body, true).await?;
+    if let (Some(client), ResponseBody::Stream(pieces)) = (client, &mut response.body) {
+        let pieces = std::mem::replace(pieces, Box::pin(futures::stream::empty()));
+        let messages = client.bytes();
+        return Ok(client.response(pieces, messages));
+    }
+    response
+        .headers
+        .insert(http::header::CONTENT_TYPE, crate::endpoints::TEXT);
+    Ok(response)
+}
+
+pub(super) async fn stream(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    may_open(core, cx)?;
+    let pod = verbs::latest(core, cx, resource).await?.parse();
+    let verb = cx.info.subresource.as_str();
+    let phase = pod.text(&["status", "phase"]);
+    if matches!(phase, "Succeeded" | "Failed") {
+        return Err(Status::bad_request(format!(
+            "cannot {verb} into a container in a completed pod; current phase is {phase}"
+        )));
+    }
+    scheduled(&pod)?;
+    let container = container(&pod, parameter(cx, "container").as_deref())?;
+    let mut pairs = Vec::new();
+    for (key, value) in query_pairs(&cx.raw_query) {
+        let own = STREAM_PARAMETERS.iter().find(|(api, _)| *api == key);
+        match own {
+            Some((_, agent)) if matches!(value.as_ref(), "true" | "1" | "") => {
+                pairs.push(((*agent).to_owned(), "1".to_owned()));
+            }
+            None if key == "command" => pairs.push(("command".into(), value.into_owned())),
+            _ => {}
+        }
+    }
+    let path = path(verb, &pod, Some(&container), &pairs);
+    forward(&core.dialer, cx, to_agent(core, &pod, path)?, body, false).await
+}
+
+pub(super) async fn port_forward(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    may_open(core, cx)?;
+    let pod = verbs::latest(core, cx, resource).await?.parse();
+    scheduled(&pod)?;
+    let pairs: Vec<(String, String)> = query_pairs(&cx.raw_query)
+        .filter(|(key, _)| key == "ports")
+        .map(|(_, value)| ("port".to_owned(), value.into_owned()))
+        .collect();
+    let path = path("portForward", &pod, None, &pairs);
+    forward(&core.dialer, cx, to_agent(core, &pod, path)?, body, false).await
+}
+
+/// A stream that is opened by a GET (WebSocket) needs the same right as one that is opened by a POST.
+fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
+    let info = RequestInfo {
+        verb: "create",
+        ..cx.info.clone()
+    };
+    core.authorize(&cx.user, &info)
+}
+
+fn parameter(cx: &Context, key: &str) -> Option<String> {
+    query_pairs(&cx.raw_query)
+        .find(|(k, _)| k == key)
+        .map(|(_, v)| v.into_owned())
+        .filter(|v| !v.is_empty())
+}
+
+fn scheduled(pod: &Value) -> Result<(), Status> {
+    match pod.text(&["spec", "nodeName"]) {
+        "" => Err(Status::bad_request(format!(
+            "pod {} does not have a host assigned",
+            pod.name()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The container that is meant: the named one, or the only one.
+fn container(pod: &Value, named: Option<&str>) -> Result<String, Status> {
+    let names = |field: &str| -> Vec<String> {
+        pod.list(&["spec", field])
+            .iter()
+            .map(|c| c.text(&["name"]).to_owned())
+            .collect()
+    };
+    let (main, init, ephemeral) = (
+        names("containers"),
+        names("initContainers"),
+        names("ephemeralContainers"),
+    );
+    if let Some(named) = named {
+        if [&main, &init, &ephemeral]
+            .iter()
+            .any(|list| list.iter().any(|n| n == named))
+        {
+            return Ok(named.to_owned());
+        }
+        return Err(Status::bad_request(format!(
+            "container {named} is not valid for pod {}",
+            pod.name()
+        )));
+    }
+    if let [only] = main.as_slice() {
+        return Ok(only.clone());
+    }
+    let mut message = format!(
+        "a container name must be specified for pod {}, choose one of: [{}]",
+        pod.name(),
+        main.join(" ")
+    );
+    if !init.is_empty() {
+        message.push_str(&format!(
+            " or one of the init containers: [{}]",
+            init.join(" ")
+        ));
+    }
+    Err(Status::bad_request(message))
+}
+
+fn path(verb: &str, pod: &Value, container: Option<&str>, pairs: &[(String, String)]) -> String {
+    let mut path = format!("/{verb}/{}/{}", pod.namespace(), pod.name());
+    if let Some(container) = container {
+        path.push('/');
+        path.push_str(container);
+    }
+    for (i, (key, value)) in pairs.iter().enumerate() {
+        path.push(if i == 0 { '?' } else { '&' });
+        path.push_str(key);
+        path.push('=');
+        encode_into(value, &mut path);
+    }
+    path
+}
+
+fn encode_into(text: &str, out: &mut String) {
+    for byte in text.bytes() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
+                out.push(byte as char)
+            }
+            _ => out.push_str(&format!("%{byte:02X}")),
+        }
+    }
+}
+
+/// A page of a node's agent, asked for in this server's own name.
+///
+/// # Errors
+/// 404 for a node that is not there; 500 where its agent is not reached, and what that refuses.
+pub(crate) async fn agent_page(core: &Core, node: &str, path: &str) -> Result<Bytes, Status> {
+    page(&core.dialer, at_node(core, node, path.to_owned())?).await
+}
+
+/// The agent of the pod's node.
+fn to_agent(core: &Core, pod: &Value, path: String) -> Result<Destination, Status> {
+    at_node(core, pod.text(&["spec", "nodeName"]), path)
+}
+
+fn at_node(core: &Core, node: &str, path: String) -> Result<Destination, Status> {
+    let (address, port) = agent(core, node)?;
+    Ok(Destination {
+        target: Target {
+            node: node.to_owned(),
+            host: AllowedAddress::for_agent(address)?,
+            port,
+        },
+        tls: Some(agent_tls(core)?),
+        path,
+        proxy_prefix: None,
+    })
+}
+
+/// By what agents know the API server, and by which CAs it knows them.
+pub(super) fn agent_tls(core: &Core) -> Result<Arc<rustls::ClientConfig>, Status> {
+    core.kubelet_tls.clone().ok_or_else(|| {
+        Status::service_unavailable("this server has no certificate for connections to nodes")
+    })
+}
+
+/// Where a node's agent listens, as the node says.
+pub(super) fn agent(core: &Core, name: &str) -> Result<(IpAddr, u16), Status> {
+    let nodes = core
+        .registry
+        .preferred("", "nodes")
+        .ok_or_else(Status::no_such_path)?;
+    let node = nodes
+        .stored("get")?
+        .get(name)
+        .ok_or_else(|| nodes.not_found(name))?
+        .parse();
+    let host = address(&node).ok_or_else(|| {
+        let message = format!("no preferred addresses found; known addresses: [] of node {name}");
+        Status::new(500, Reason::InternalError, message)
+    })?;
+    let port = node.number(&["status", "daemonEndpoints", "kubeletEndpoint", "Port"]);
+    let port = port
+        .and_then(|p| u16::try_from(p).ok())
+        .filter(|p| *p != 0)
+        .unwrap_or(DEFAULT_PORT);
+    Ok((host, port))
+}
+
+fn address(node: &Value) -> Option<IpAddr> {
+    let addresses = node.list(&["status", "addresses"]);
+    ADDRESS_TYPES.iter().find_map(|requested| {
+        let of_type = addresses.iter().filter(|a| a.text(&["type"]) == *requested);
+        of_type
+            .filter_map(|a| a.text(&["address"]).parse().ok())
+            .next()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn paths_are_the_agents() {
+        let pod = json!({"metadata": {"namespace": "a", "name": "b"}});
+        let pairs = [
+            ("command".to_owned(), "sh -c".to_owned()),
+            ("tty".to_owned(), "1".to_owned()),
+        ];
+        assert_eq!(
+            path("exec", &pod, Some("c"), &pairs),
+            "/exec/a/b/c?command=sh%20-c&tty=1"
+        );
+    }
+
+    #[test]
+    fn the_only_container_needs_no_name() {
+        let one = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
+        assert_eq!(container(&one, None).expect("container"), "c");
+        assert_eq!(
+            container(&one, Some("x")).expect_err("unknown").message,
+            "container x is not valid for pod p"
+        );
+        let two = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}, {"name": "d"}]}});
+        assert_eq!(
+            container(&two, None).expect_err("two").message,
+            "a container name must be specified for pod p, choose one of: [c d]"
+        );
+    }
+}

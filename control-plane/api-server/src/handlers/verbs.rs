@@ -1,0 +1,174 @@
+//! The verbs of the API: one file each, the same for every kind.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers`.
+
+mod apply;
+mod create;
+mod custom;
+mod delete;
+mod delete_collection;
+mod delete_steps;
+mod get;
+mod list;
+mod list_token;
+mod patch;
+mod update;
+mod watch;
+mod watch_body;
+
+use std::sync::Arc;
+
+use api_machinery::{Kind, Status, Verb, Verbs};
+use auth::RequestInfo;
+use http::Method;
+
+use crate::aggregator;
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::negotiation::{Accepted, Offered};
+use crate::endpoints::{Context, Response, warnings};
+use crate::handlers::{Core, subresources, virtual_resources};
+use crate::registry::Resource;
+
+pub(crate) use delete::delete_object;
+pub(crate) use get::latest;
+pub(crate) use patch::patch_object;
+pub(crate) use update::{Body, UpdatePath, update_object};
+
+/// Runs the verb of a resource request.
+///
+/// # Errors
+/// The `Status` that the client gets.
+pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
+    if let Some(remote) = core.aggregator.remote_for(&cx.info) {
+        return Box::pin(aggregator::proxy(&cx, &remote, body)).await;
+    }
+    let resource = find(core, &cx.info).await?;
+    let accepted = Accepted::of(&cx.headers, offered(&resource, &cx.info));
+    let cx = Context {
+        accepted: accepted.clone().unwrap_or_default(),
+        ..cx
+    };
+    if has_route(&resource.kind, &cx.info) && !subresources::has_own_form(&cx.info) {
+        accepted?;
+    }
+    let mut response = match &resource.crd_state {
+        None => run_on(core, &cx, &resource, body).await?,
+        Some(_) => Box::pin(custom::run(core, &cx, resource, body)).await?,
+    };
+    warnings::add_warnings(&mut response, &cx.recorder.warnings());
+    Ok(response)
+}
+
+/// What can only be created, such as a review or a binding, has no Table.
+fn offered(resource: &Resource, info: &RequestInfo) -> Offered {
+    let verbs = match resource.kind.subresource(&info.subresource) {
+        Some(part) => part.verbs,
+        None => resource.kind.verbs,
+    };
+    Offered {
+        protobuf: resource.types.has_protobuf(),
+        table: verbs != Verbs::CREATE,
+    }
+}
+
+/// The resource that a request is about.
+async fn find(core: &Core, info: &RequestInfo) -> Result<Arc<Resource>, Status> {
+    let find = || {
+        core.registry
+            .resource(&info.group, &info.version, &info.resource)
+    };
+    if let Some(resource) = find() {
+        return Ok(resource);
+    }
+    // Groups with a dot may be those of custom resources, and another server may have taken the CRD just now.
+    if info.group.contains('.') {
+        Box::pin(core.registry.catch_up(&core.caches)).await?;
+    }
+    find().ok_or_else(Status::no_such_path)
+}
+
+async fn run_on(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    if let Some(warning) = resource.types.deprecation() {
+        cx.warn(warning);
+    }
+    if !has_route(&resource.kind, &cx.info) {
+        return Err(Status::no_such_path());
+    }
+    match cx.info.subresource.is_empty() {
+        true => run_verb(core, cx, resource, body).await,
+        false => Box::pin(subresources::run(core, cx, resource, body)).await,
+    }
+}
+
+/// Whether a path of this form leads to the kind. Permissions in a namespace were enough to get here, so that nothing but what
+/// is in it may be reached through it.
+fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
+    let scope_matches = match kind.namespaced {
+        true => info.in_namespace || !info.is_named,
+        false => !info.in_namespace,
+    };
+    let watches_part = info.verb == "watch" && !info.subresource.is_empty();
+    scope_matches && !watches_part && (info.rest.is_empty() || info.subresource == "proxy")
+}
+
+/// A request is moved before it begins, and is as large as the largest thing that it may do. All but the smallest verbs have
+/// a box of their own, so that the others need not carry it.
+async fn run_verb(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    check_verb(resource, cx)?;
+    if resource.cache.is_none() {
+        return Box::pin(virtual_resources::run(core, cx, resource, body)).await;
+    }
+    match cx.info.verb {
+        "get" => get::run(core, cx, resource).await,
+        "list" => Box::pin(list::run(core, cx, resource)).await,
+        "watch" => Box::pin(watch::run(core, cx, resource)).await,
+        "create" => Box::pin(create::run(core, cx, resource, body)).await,
+        "update" => Box::pin(update::run(core, cx, resource, body)).await,
+        "patch" => Box::pin(patch::run(core, cx, resource, body)).await,
+        "delete" => Box::pin(delete::run(core, cx, resource, body)).await,
+        "deletecollection" => Box::pin(delete_collection::run(core, cx, resource, body)).await,
+        _ => Err(Status::method_not_allowed()),
+    }
+}
+
+/// Refuses verbs that the kind does not offer, and those that need a namespace or name where there is none.
+fn check_verb(resource: &Resource, cx: &Context) -> Result<(), Status> {
+    let info = &cx.info;
+    let verb = match info.verb {
+        "get" => Verb::Get,
+        "list" => Verb::List,
+        "watch" => Verb::Watch,
+        "create" => Verb::Create,
+        "update" => Verb::Update,
+        "patch" => Verb::Patch,
+        "delete" => Verb::Delete,
+        "deletecollection" => Verb::DeleteCollection,
+        _ => return Err(Status::method_not_allowed()),
+    };
+    let everywhere = resource.kind.namespaced && info.namespace.is_empty();
+    let misplaced = match verb {
+        Verb::List => false,
+        Verb::Watch => cx.method != Method::GET,
+        Verb::Create | Verb::DeleteCollection => everywhere || info.is_named,
+        _ => !info.is_named,
+    };
+    // What a CRD being deleted no longer offers is refused with the reason.
+    let offered = resource.kind.verbs.contains(verb) || resource.kind.is_custom();
+    if !offered || misplaced {
+        return Err(Status::method_not_allowed());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

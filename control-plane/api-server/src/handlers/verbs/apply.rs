@@ -1,0 +1,77 @@
+//! apply: server-side apply, a patch that states what one manager wants and respects what others own.
+
+use api_machinery::{ObjectExt, ObjectMutExt, Status, StrictError};
+use bytes::Bytes;
+use http::StatusCode;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::update::{UpdatePath, update_object};
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::decoding::Expected;
+use crate::endpoints::options::FieldValidation;
+use crate::endpoints::{Context, decoding};
+use crate::handlers::{Core, field_manager};
+use crate::registry::manager_versions::Conversions;
+use crate::registry::{Resource, prepare};
+
+pub(super) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
+
+/// Applies the body's configuration to the object that the request names; makes it where there is none, which no
+/// subresource does.
+///
+/// # Errors
+/// 409 where others own what it would change, and as for an update.
+pub(super) async fn apply_object(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    path: UpdatePath,
+    body: RequestBody,
+) -> Result<(StatusCode, Bytes), Status> {
+    let dry_run = cx.query.dry_run("PatchOptions")?;
+    let validation = cx.query.field_validation("PatchOptions")?;
+    let body = body.read().await?;
+    let (config, repeated) = crate::endpoints::yaml::parse(&body)
+        .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))?;
+    let expected = Expected {
+        api_version: &resource.api_version,
+        kind: &resource.kind.kind,
+    };
+    let found: Mutex<Vec<StrictError>> = Mutex::default();
+    let merged = |current: Option<&Value>, conversions: &Conversions| {
+        let mut object = field_manager::merge(cx, resource, conversions, current, &config)?;
+        if let (FieldValidation::Strict, Some(error)) = (validation, &repeated) {
+            let why = format!("error strict decoding YAML: {error}");
+            return Err(Status::bad_request(why));
+        }
+        let unknown = decoding::complete_applied(resource, &mut object)?;
+        let strict: Vec<StrictError> = repeated.iter().cloned().chain(unknown).collect();
+        if validation == FieldValidation::Strict {
+            decoding::report(cx, validation, &strict, &expected)?;
+        }
+        *found.lock() = strict;
+        decoding::check_kind(&mut object, &expected)?;
+        prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
+        prepare::check_name(&object, &cx.info.name)?;
+        Ok::<_, Status>(object)
+    };
+    let change = |current: &Value, conversions: &Conversions| {
+        let mut object = merged(Some(current), conversions)?;
+        if object.resource_version().is_empty() {
+            object.set(&["metadata", "resourceVersion"], current.resource_version());
+        }
+        Ok(object)
+    };
+    let outcome = match update_object(core, cx, resource, path, &change, dry_run).await {
+        Err(status) if status.is_not_found() && cx.info.subresource.is_empty() => {
+            super::create::require_create(core, cx)?;
+            let object = merged(None, &Conversions::default())?;
+            let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
+            (StatusCode::CREATED, created)
+        }
+        other => (StatusCode::OK, other?),
+    };
+    decoding::report(cx, validation, &found.lock(), &expected)?;
+    Ok(outcome)
+}

@@ -1,0 +1,196 @@
+//! create: a new object, under its own name or one made from `generateName`.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/create.go`.
+
+use admission::{Attributes, Operation};
+use api_machinery::{ObjectExt, ObjectMutExt, Reason, Status, generate_name};
+use auth::RequestInfo;
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::Value;
+
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::{Context, Response, decoding, render};
+use crate::handlers::write::Outcome;
+use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
+use crate::registry::{Resource, prepare};
+use crate::storage::scope::ReadRevision;
+
+/// Names that are made before giving up on a `generateName`.
+const GENERATED_NAMES_LIMIT: usize = 8;
+
+pub(super) async fn run(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    let dry_run = cx.query.dry_run("CreateOptions")?;
+    let validation = cx.query.field_validation("CreateOptions")?;
+    let body = body.read().await?;
+    let object = decoding::object(cx, resource, validation, &body)?;
+    let object = field_manager::created(cx, resource, object);
+    let created = create_object(core, cx, resource, object, dry_run).await?;
+    render::object(cx, resource, StatusCode::CREATED, created)
+}
+
+/// Who may `update` or `patch` may not create by it: a PUT or an apply that finds nothing asks for `create` as well.
+///
+/// # Errors
+/// 403, as for a create.
+pub(super) fn require_create(core: &Core, cx: &Context) -> Result<(), Status> {
+    let info = RequestInfo {
+        verb: "create",
+        ..cx.info.clone()
+    };
+    core.authorize(&cx.user, &info)
+}
+
+/// Creates a decoded object of the served version; returns the bytes of the stored one.
+///
+/// # Errors
+/// What admission or validation refuses, 409 where the name is taken.
+pub(super) async fn create_object(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    mut object: Value,
+    dry_run: bool,
+) -> Result<Bytes, Status> {
+    prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
+    let mut attributes =
+        admission_chain::attributes(cx, resource, Operation::Create, Some(object), None, dry_run);
+    attributes.name = attributes
+        .object
+        .as_ref()
+        .map(|o| o.name().to_owned())
+        .unwrap_or_default();
+    if resource.is("", "namespaces") {
+        attributes.namespace = attributes.name.clone();
+    }
+    core.admit(&mut attributes).await?;
+    let mut object = attributes.object.take().unwrap_or_default();
+    // Who changed it may have put anything there.
+    prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
+    let base = generated_base(&object);
+    if let Some(conversion) = resource.before_rules() {
+        conversion.to_stored(&mut object);
+        resource.strategy().default(&mut object);
+    }
+    insert(core, cx, resource, attributes, object, base, dry_run).await
+}
+
+/// New objects have no version. Upstream's store says so last: whatever else is wrong is reported first.
+fn require_no_version(object: &mut Value) -> Result<(), Status> {
+    if !object.resource_version().is_empty() {
+        let why = "resourceVersion should not be set on objects to be created";
+        return Err(Status::new(500, Reason::Unknown, why));
+    }
+    object.remove_field(&["metadata", "resourceVersion"]);
+    Ok(())
+}
+
+/// What a name is to be made from, if it is not given.
+fn generated_base(object: &Value) -> Option<String> {
+    let base = object.text(&["metadata", "generateName"]);
+    (object.name().is_empty() && !base.is_empty()).then(|| base.to_owned())
+}
+
+async fn insert(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    mut attributes: Attributes,
+    mut object: Value,
+    base: Option<String>,
+    dry_run: bool,
+) -> Result<Bytes, Status> {
+    for sentence in resource.strategy().prepare_warnings(&object) {
+        cx.warn(sentence);
+    }
+    if let Some(base) = &base {
+        object.set(&["metadata", "name"], generate_name(base, rand::random()));
+    }
+    let empty = cx.recorder.empty_fields();
+    for field in &empty {
+        field.put_back(&mut object, None);
+    }
+    prepare::create(resource, &mut object, api_machinery::new_uid())?
+        .into_iter()
+        .for_each(|sentence| cx.warn(sentence));
+    resource.forget_empty(&mut object, &empty);
+    attributes.name = object.name().to_owned();
+    let mut stored = admission_chain::show(&mut attributes, resource, object);
+    core.validate(&attributes).await?;
+    require_no_version(created(&mut stored, &mut attributes))?;
+    let mut names = 1;
+    for attempt in 0..allocation::PLANS_LIMIT {
+        let settled = core.settle(&attributes).await?;
+        let object = created(&mut stored, &mut attributes);
+        let mut extra_ops = allocation::plan(core, resource, None, Some(object), attempt)?;
+        core.add_extra_ops(&mut extra_ops, &settled)?;
+        let name = object.name().to_owned();
+        let key = resource.key(&cx.info.namespace, &name);
+        let value = resource.encode(object).await?;
+        if dry_run {
+            return tried(core, resource, &key, &name, value).await;
+        }
+        match write::put(core, cx, resource, &key, 0, value, extra_ops).await? {
+            Outcome::Done(json) => return Ok(json),
+            Outcome::ExtraCompareFailed => continue,
+            Outcome::Changed(_) | Outcome::Unchanged => {}
+        }
+        let Some(base) = &base else {
+            return Err(Status::already_exists(
+                &resource.kind.group,
+                &resource.kind.plural,
+                &name,
+            ));
+        };
+        if names == GENERATED_NAMES_LIMIT {
+            return Err(Status::generate_name_conflict(
+                &resource.kind.group,
+                &resource.kind.plural,
+                &name,
+                1,
+            ));
+        }
+        names += 1;
+        object.set(&["metadata", "name"], generate_name(base, rand::random()));
+    }
+    Err(Status::server_timeout(
+        &resource.kind.group,
+        &resource.kind.plural,
+        "create",
+        1,
+    ))
+}
+
+/// The object to be stored: admission's own, unless it was shown another form.
+fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) -> &'a mut Value {
+    match stored {
+        Some(object) => object,
+        None => attributes.object.get_or_insert_default(),
+    }
+}
+
+/// What a create would have answered.
+async fn tried(
+    core: &Core,
+    resource: &Resource,
+    key: &str,
+    name: &str,
+    value: Bytes,
+) -> Result<Bytes, Status> {
+    let existing = resource
+        .read(&core.caches, ReadRevision::Newest, key)
+        .await?;
+    if existing.is_some() {
+        return Err(Status::already_exists(
+            &resource.kind.group,
+            &resource.kind.plural,
+            name,
+        ));
+    }
+    resource.shown(value).await
+}

@@ -1,0 +1,162 @@
+//! list: objects of a kind at one revision, in pages where asked for.
+
+use std::sync::Arc;
+
+use api_machinery::{ListMeta, Status};
+
+use super::list_token::ContinueToken;
+use crate::endpoints::negotiation::Shape;
+use crate::endpoints::{Context, Response, render};
+use crate::handlers::Core;
+use crate::registry::Resource;
+use crate::storage::cache::{CachedObject, KindCache, Page, Selected};
+use crate::storage::errors::from_store;
+use crate::storage::scope::{ReadRevision, Scope};
+use crate::storage::store::{Entry, Revision, StoreError};
+
+pub(super) async fn run(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+) -> Result<Response, Status> {
+    let (meta, objects) = read(core, cx, resource).await?;
+    render::list(&core.heavy, cx, resource, &meta, objects).await
+}
+
+/// The objects that a request is about, or the page of them that it asks for.
+pub(super) async fn read(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+) -> Result<(ListMeta, Vec<Arc<CachedObject>>), Status> {
+    let mut scope = cx.scope(resource)?;
+    let mut page = Page {
+        limit: cx.query.limit,
+        ..Page::default()
+    };
+    let selected = if cx.query.continue_token.is_empty() {
+        at(core, resource, &scope, &page).await?
+    } else {
+        let token = ContinueToken::decode(&cx.query.continue_token)?;
+        if !matches!(
+            scope.read_revision,
+            ReadRevision::Newest | ReadRevision::Any
+        ) {
+            return Err(Status::bad_request(
+                "specifying resource version is not allowed when using continue",
+            ));
+        }
+        scope.read_revision = token
+            .revision
+            .map_or(ReadRevision::Newest, ReadRevision::At);
+        page.from.clone_from(&token.start);
+        let read = at(core, resource, &scope, &page).await;
+        read.map_err(|status| match status.is_expired() {
+            true => Status::continue_expired(Some(token.without_revision().encode())),
+            false => status,
+        })?
+    };
+    let mut meta = meta(&selected, &scope);
+    if resource.kind.is_custom() && cx.accepted.shape == Shape::Object {
+        meta.continue_token.get_or_insert_default();
+    }
+    Ok((meta, selected.objects))
+}
+
+fn meta(selected: &Selected, scope: &Scope) -> ListMeta {
+    let mut meta = ListMeta {
+        resource_version: selected.revision.to_string(),
+        ..ListMeta::default()
+    };
+    if let (true, Some(last)) = (selected.more, selected.objects.last()) {
+        // All pages show one revision; one that goes on after its own was forgotten has begun a new one.
+        let last = scope.keys().relative(&last.key);
+        meta.continue_token = Some(ContinueToken::after(selected.revision, last).encode());
+        meta.remaining_item_count = selected.remaining.and_then(|n| i64::try_from(n).ok());
+    }
+    meta
+}
+
+/// What the scope's moment asks for.
+async fn at(
+    core: &Core,
+    resource: &Resource,
+    scope: &Scope,
+    page: &Page,
+) -> Result<Selected, Status> {
+    let source = resource
+        .wait_until_fresh_or_source(&core.caches, scope.read_revision)
+        .await?;
+    // A filter looks into objects of this version: those among the keys are converted first.
+    let is_past = matches!(scope.read_revision, ReadRevision::At(_));
+    if scope.is_unfiltered() || source.is_none() && !(is_past && resource.view.is_some()) {
+        return select(core, resource, source, scope, page).await;
+    }
+    let rest = Page {
+        from: page.from.clone(),
+        limit: 0,
+    };
+    let all = select(core, resource, source, &scope.unfiltered(), &rest).await?;
+    Ok(page.filter(all.objects, scope, all.revision))
+}
+
+/// From the cache of this version, or else from `source`, that of the stored objects.
+async fn select(
+    core: &Core,
+    resource: &Resource,
+    source: Option<&Arc<KindCache>>,
+    scope: &Scope,
+    page: &Page,
+) -> Result<Selected, Status> {
+    let cache = match source {
+        Some(source) => source,
+        None => resource.stored("list")?,
+    };
+    let known = match scope.read_revision {
+        // What the store has forgotten is gone for every reader at the same time, whatever a cache may still know.
+        ReadRevision::At(revision) if !core.caches.remembers(revision) => Err(revision),
+        ReadRevision::At(revision) => cache.select_at(revision, scope, page).ok_or(revision),
+        _ => Ok(cache.select(scope, page)),
+    };
+    let mut selected = match known {
+        Ok(selected) if source.is_none() => return Ok(selected),
+        Ok(selected) => selected,
+        Err(revision) => stored(core, &cache.prefix, scope, page, revision).await?,
+    };
+    selected.objects = resource.present(selected.objects).await?;
+    Ok(selected)
+}
+
+/// The state at a revision, from the store.
+async fn stored(
+    core: &Core,
+    kind: &str,
+    scope: &Scope,
+    page: &Page,
+    revision: Revision,
+) -> Result<Selected, Status> {
+    let keys = scope.keys().starting_at(&page.from).in_store(kind);
+    // How many objects are passed over is known only once they were read.
+    let limit = if scope.is_unfiltered() { page.limit } else { 0 };
+    let read = core.store.range(keys, limit, revision).await;
+    let read = read.map_err(|error| match error {
+        StoreError::Compacted { .. } => Status::list_expired(),
+        other => from_store(other),
+    })?;
+    let behind = read.count.saturating_sub(read.entries.len() as u64);
+    let objects = read.entries.iter().filter_map(|e| stored_object(kind, e));
+    if !scope.is_unfiltered() {
+        return Ok(page.filter(objects, scope, revision));
+    }
+    Ok(Selected {
+        objects: objects.collect(),
+        revision,
+        more: read.more,
+        remaining: usize::try_from(behind).ok(),
+    })
+}
+
+fn stored_object(kind: &str, entry: &Entry) -> Option<Arc<CachedObject>> {
+    let key = std::str::from_utf8(&entry.key).ok()?.strip_prefix(kind)?;
+    CachedObject::new(key.into(), entry).map(Arc::new)
+}

@@ -1,0 +1,154 @@
+//! What the verbs let users with few permissions do.
+
+use api_client::Verb;
+use serde_json::{Value, json};
+
+use crate::testing::cluster::{APPLY, Cluster, JSON, MERGE, STRATEGIC};
+
+const POD: &str = "/api/v1/namespaces/default/pods/p";
+
+fn object(kind: &str, version: &str, spec: Value) -> Value {
+    let mut object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "p"}});
+    for (field, value) in spec.as_object().into_iter().flatten() {
+        object[field] = value.clone();
+    }
+    object
+}
+
+fn pod() -> Value {
+    let spec = json!({"containers": [{"name": "c", "image": "i"}]});
+    object("Pod", "v1", json!({"spec": spec}))
+}
+
+#[tokio::test]
+async fn who_may_update_or_patch_may_not_create_by_it() {
+    let cluster = Cluster::start().await;
+    let rbac = "rbac.authorization.k8s.io";
+    let put = [
+        (
+            "coordination.k8s.io",
+            "leases",
+            object("Lease", "coordination.k8s.io/v1", json!({})),
+        ),
+        (
+            "",
+            "services",
+            object("Service", "v1", json!({"spec": {"ports": [{"port": 80}]}})),
+        ),
+        (
+            rbac,
+            "roles",
+            object("Role", "rbac.authorization.k8s.io/v1", json!({})),
+        ),
+    ];
+    let applied = [
+        ("", "secrets", object("Secret", "v1", json!({}))),
+        ("", "pods", pod()),
+    ];
+    let put = put.map(|row| (Verb::Put, JSON, row));
+    let applied = applied.map(|row| (Verb::Patch, APPLY, row));
+    for (verb, media, (group, plural, object)) in put.into_iter().chain(applied) {
+        let user = format!("writer-of-{plural}");
+        cluster
+            .grant(&user, &["get", "update", "patch"], group, &[plural])
+            .await;
+        let version = object["apiVersion"].as_str().expect("version");
+        let root = if group.is_empty() { "api" } else { "apis" };
+        let path = format!("/{root}/{version}/namespaces/default/{plural}/p?fieldManager=m");
+        let (code, message) = cluster
+            .by(&user, verb, &path, media, &object)
+            .await
+            .expect_err(plural);
+        assert_eq!(code, 403, "{plural}: {message}");
+        assert!(
+            message.contains(&format!("cannot create resource {plural:?}")),
+            "{message}"
+        );
+        cluster.grant(&user, &["create"], group, &[plural]).await;
+        let created = cluster.by(&user, verb, &path, media, &object).await;
+        assert_eq!(created.expect(plural)["metadata"]["name"], "p");
+    }
+}
+
+#[tokio::test]
+async fn no_subresource_creates() {
+    let cluster = Cluster::start().await;
+    let kinds = api_machinery::KindTable::builtin();
+    let mut tried = 0;
+    for kind in kinds.iter().filter(|kind| kind.is_stored()) {
+        let version = kind.api_version(&kind.versions[0]);
+        let root = if kind.group.is_empty() { "api" } else { "apis" };
+        let namespace = if kind.namespaced {
+            "/namespaces/default"
+        } else {
+            ""
+        };
+        for subresource in &kind.subresources {
+            if subresource.name == "proxy" {
+                continue;
+            }
+            let plural = &kind.plural;
+            let path = format!(
+                "/{root}/{version}{namespace}/{plural}/p/{}?fieldManager=m",
+                subresource.name
+            );
+            let of_kind = subresource.group.is_none() && subresource.kind == kind.kind;
+            let object = match of_kind {
+                true if kind.kind == "Pod" => pod(),
+                true => object(&kind.kind, &version, json!({})),
+                false => object("Scale", "autoscaling/v1", json!({"spec": {"replicas": 1}})),
+            };
+            let variants = [
+                (Verb::Put, JSON, "update"),
+                (Verb::Patch, MERGE, "patch"),
+                (Verb::Patch, STRATEGIC, "patch"),
+                (Verb::Patch, APPLY, "patch"),
+            ];
+            for (verb, media, name) in variants {
+                if subresource
+                    .verbs
+                    .iter()
+                    .all(|offered| offered.as_str() != name)
+                {
+                    continue;
+                }
+                tried += 1;
+                let outcome = cluster.ask(verb, &path, media, &object).await;
+                assert_eq!(outcome.expect_err(&path).0, 404, "{path}");
+            }
+        }
+    }
+    assert!(tried > 40, "{tried}");
+    assert_eq!(
+        cluster
+            .ask(Verb::Get, POD, JSON, &Value::Null)
+            .await
+            .expect_err("none")
+            .0,
+        404
+    );
+}
+
+#[tokio::test]
+async fn a_delete_returns_what_upstreams_does() {
+    let cluster = Cluster::start().await;
+    let class = object(
+        "StorageClass",
+        "storage.k8s.io/v1",
+        json!({"provisioner": "example.com/p"}),
+    );
+    let map = object("ConfigMap", "v1", json!({}));
+    for (path, object, expect) in [
+        (
+            "/apis/storage.k8s.io/v1/storageclasses",
+            class,
+            "StorageClass",
+        ),
+        ("/api/v1/namespaces/default/configmaps", map, "Status"),
+    ] {
+        cluster.post(path, &object).await;
+        let path = format!("{path}/p");
+        let response = cluster.ask(Verb::Delete, &path, JSON, &Value::Null).await;
+        assert_eq!(response.expect("deleted")["kind"], expect);
+    }
+}

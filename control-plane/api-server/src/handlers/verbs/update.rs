@@ -1,0 +1,338 @@
+//! update: replaces an object if it is still as the client knew it; also the shared course of every change to one.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/update.go`.
+
+use std::sync::Arc;
+
+use admission::{CommitPlan, Operation};
+use api_machinery::{FieldErrors, ObjectExt, ObjectMutExt, Status, same, scan};
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::Value;
+use validation::SubresourceUpdate;
+
+use super::delete_steps;
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::{Context, Response, decoding, render};
+use crate::handlers::write::Outcome;
+use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
+use crate::registry::manager_versions::Conversions;
+use crate::registry::{Resource, prepare};
+use crate::storage::cache::CachedObject;
+use crate::storage::codec;
+
+/// Times that a change without a resourceVersion of its own is made again because others came first.
+const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
+
+/// Which part of an object a change may touch.
+#[derive(Clone, Copy)]
+pub(crate) enum UpdatePath {
+    /// All but status, where that is a subresource.
+    Main,
+    /// As main, by a body that holds a part of it (`scale`).
+    Body(&'static Body),
+    Status,
+    /// What a subresource with rules of its own lets change.
+    Part(&'static SubresourceUpdate),
+    /// All of a pod, by the server itself: what asked for it was admitted as what it is (a binding, an eviction).
+    Admitted,
+}
+
+/// A subresource's body that stands for a part of its object. Admission sees it in place of the object.
+pub(crate) struct Body {
+    pub of: fn(&Resource, &Value) -> Result<Value, Status>,
+    /// The object with what a body says.
+    pub set: fn(&Resource, &Value, &Value) -> Result<Value, Status>,
+}
+
+impl UpdatePath {
+    /// The object that a client sent, without what this path drops of it anyway: nobody comes to own that.
+    pub fn narrowed(self, object: Value, current: &Value) -> Value {
+        let Self::Part(part) = self else {
+            return object;
+        };
+        let mut errors = FieldErrors::new();
+        let narrowed = part.of(&object, current, &mut errors);
+        // What is wrong is reported when the object is checked.
+        if errors.is_empty() { narrowed } else { object }
+    }
+}
+
+/// Makes the new object from the current one, both in the served version. Called again when others came first, and when
+/// conversions that it asked for have arrived.
+pub(crate) type Change<'a> =
+    &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
+
+pub(super) async fn run(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    let dry_run = cx.query.dry_run("UpdateOptions")?;
+    let validation = cx.query.field_validation("UpdateOptions")?;
+    let body = body.read().await?;
+    let mut object = decoding::object(cx, resource, validation, &body)?;
+    prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
+    prepare::check_name(&object, &cx.info.name)?;
+    if resource.strategy_options.creates_on_update && missing(core, cx, resource).await? {
+        super::create::require_create(core, cx)?;
+        object.remove_field(&["metadata", "resourceVersion"]);
+        let object = field_manager::created(cx, resource, object);
+        let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
+        return render::object(cx, resource, StatusCode::CREATED, created);
+    }
+    let change = |current: &Value, conversions: &Conversions| {
+        Ok(field_manager::track(
+            cx,
+            resource,
+            conversions,
+            current,
+            object.clone(),
+        ))
+    };
+    let updated = update_object(core, cx, resource, UpdatePath::Main, &change, dry_run).await?;
+    render::object(cx, resource, StatusCode::OK, updated)
+}
+
+async fn missing(core: &Core, cx: &Context, resource: &Resource) -> Result<bool, Status> {
+    match super::latest(core, cx, resource).await {
+        Ok(_) => Ok(false),
+        Err(status) if status.is_not_found() => Ok(true),
+        Err(status) => Err(status),
+    }
+}
+
+/// Changes an object; returns the bytes of the stored one.
+///
+/// # Errors
+/// 404, 409 where the new object names a resourceVersion or uid that is not the current one, and what admission or
+/// validation refuses.
+pub(crate) async fn update_object(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    path: UpdatePath,
+    change: Change<'_>,
+    dry_run: bool,
+) -> Result<Bytes, Status> {
+    // The cache may be behind: a rejection counts only if it is about the newest state.
+    let key = resource.key(&cx.info.namespace, &cx.info.name);
+    let mut newest = false;
+    let mut current = match resource.stored("update")?.get(&key) {
+        Some(object) => object,
+        None => {
+            newest = true;
+            super::latest(core, cx, resource).await?
+        }
+    };
+    for attempt in 0..ATTEMPTS_LIMIT {
+        match attempt_update(core, cx, resource, path, change, dry_run, &current, attempt).await {
+            Ok(Outcome::Done(json)) => return Ok(json),
+            Ok(Outcome::Changed(Some(found))) => {
+                current = resource.present_one(found).await?;
+                newest = true;
+            }
+            Ok(Outcome::Changed(None)) => return Err(resource.not_found(&cx.info.name)),
+            Ok(Outcome::ExtraCompareFailed) => newest = false,
+            outcome @ (Err(_) | Ok(Outcome::Unchanged)) => {
+                let found = match newest {
+                    true => current.clone(),
+                    false => super::latest(core, cx, resource).await?,
+                };
+                if found.revision == current.revision {
+                    return outcome.map(|_| current.json.clone());
+                }
+                newest = true;
+                current = found;
+            }
+        }
+    }
+    Err(Status::server_timeout(
+        &resource.kind.group,
+        &resource.kind.plural,
+        "update",
+        1,
+    ))
+}
+
+async fn attempt_update(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    path: UpdatePath,
+    change: Change<'_>,
+    dry_run: bool,
+    current: &Arc<CachedObject>,
+    attempt: usize,
+) -> Result<Outcome, Status> {
+    // What the server changes by itself has no owner, and admission does not see it: the owners stay text.
+    let apart = match path {
+        UpdatePath::Admitted => scan::take_managed_fields(&current.json),
+        _ => None,
+    };
+    let old = Arc::new(match &apart {
+        Some((_, rest)) => codec::decode(rest)?,
+        None => resource.parse(current),
+    });
+    let served_old = served(resource, &old);
+    let mut object = Conversions::resolve(resource, |all| change(&served_old, all)).await?;
+    check_versions(resource, &mut object, &old)?;
+    let (mut object, settled) = match path {
+        UpdatePath::Admitted => (stored(resource, object), Vec::new()),
+        _ => {
+            let shown = served_old.clone();
+            validated(core, cx, resource, path, dry_run, object, &old, shown).await?
+        }
+    };
+    if delete_steps::is_finished(resource, &object, &old) {
+        return delete_steps::finish(core, cx, resource, current, &old, dry_run).await;
+    }
+    let mut extra_ops = allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?;
+    core.add_extra_ops(&mut extra_ops, &settled)?;
+    let looks_same = same(&object, &old);
+    if looks_same && resource.is_cached_as_stored(current) {
+        return Ok(Outcome::Unchanged);
+    }
+    object.remove_field(&["metadata", "resourceVersion"]);
+    let mut value = resource.encode(&object).await?;
+    if looks_same && Box::pin(write::is_stored(core, resource, current, &value)).await? {
+        return Ok(Outcome::Unchanged);
+    }
+    if let Some((_, whole)) =
+        apart.and_then(|(owners, _)| scan::replace_managed_fields(&value, owners))
+    {
+        value = whole.into();
+    }
+    // While they are in the processor's cache, and their memory can serve the next request.
+    drop((object, old, served_old));
+    if dry_run {
+        let json = write_dry(&value, current.revision)?;
+        return Ok(Outcome::Done(resource.shown(json).await?));
+    }
+    let (key, revision) = (&current.key, current.revision);
+    write::put(core, cx, resource, key, revision, value, extra_ops).await
+}
+
+/// The object as it will be stored, from the one that was asked for: changed and allowed by admission, prepared and checked.
+async fn validated(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    path: UpdatePath,
+    dry_run: bool,
+    mut object: Value,
+    old: &Value,
+    served_old: Arc<Value>,
+) -> Result<(Value, Vec<CommitPlan>), Status> {
+    let body = match path {
+        UpdatePath::Body(body) => Some(body),
+        _ => None,
+    };
+    let (shown, shown_old) = match body {
+        Some(body) => (
+            (body.of)(resource, &object)?,
+            Arc::new((body.of)(resource, &served_old)?),
+        ),
+        None => (std::mem::take(&mut object), served_old.clone()),
+    };
+    let operation = Operation::Update;
+    let (shown, shown_old) = (Some(shown), Some(shown_old));
+    let mut attributes =
+        admission_chain::attributes(cx, resource, operation, shown, shown_old, dry_run);
+    core.admit(&mut attributes).await?;
+    let admitted = attributes.object.take().unwrap_or_default();
+    object = match body {
+        Some(body) => (body.set)(resource, &object, &admitted)?,
+        None => admitted,
+    };
+    // Who changed it may have put anything there.
+    prepare::ensure_namespace(resource, served_old.namespace(), &mut object)?;
+    object = stored(resource, object);
+    let empty = cx.recorder.empty_fields();
+    for field in &empty {
+        field.put_back(&mut object, Some(old));
+    }
+    prepared(resource, path, &mut object, old)?
+        .into_iter()
+        .for_each(|sentence| cx.warn(sentence));
+    resource.forget_empty(&mut object, &empty);
+    let kept = match body {
+        Some(body) => {
+            attributes.object = Some((body.of)(resource, &object)?);
+            Some(object)
+        }
+        None => admission_chain::show(&mut attributes, resource, object),
+    };
+    core.validate(&attributes).await?;
+    let settled = core.settle(&attributes).await?;
+    Ok((kept.or(attributes.object).unwrap_or_default(), settled))
+}
+
+fn prepared(
+    resource: &Resource,
+    path: UpdatePath,
+    object: &mut Value,
+    old: &Value,
+) -> Result<Vec<String>, Status> {
+    match path {
+        UpdatePath::Main | UpdatePath::Body(_) => prepare::update(resource, object, old),
+        UpdatePath::Status => prepare::update_status(resource, object, old),
+        UpdatePath::Part(part) => prepare::update_part(resource, part, object, old),
+        UpdatePath::Admitted => Ok(Vec::new()),
+    }
+}
+
+/// An object of this version as it is stored.
+fn stored(resource: &Resource, mut object: Value) -> Value {
+    if let Some(conversion) = resource.before_rules() {
+        conversion.to_stored(&mut object);
+        resource.strategy().default(&mut object);
+    }
+    object
+}
+
+/// A stored object as clients of this version see it.
+pub(super) fn served(resource: &Resource, stored: &Arc<Value>) -> Arc<Value> {
+    let Some(conversion) = resource.before_rules() else {
+        return stored.clone();
+    };
+    let mut served = Value::clone(stored);
+    conversion.to_served(&mut served);
+    Arc::new(served)
+}
+
+/// What a write would have answered: the object at the revision it has.
+pub(super) fn write_dry(value: &[u8], revision: u64) -> Result<Bytes, Status> {
+    crate::storage::cache::with_resource_version(value, revision)
+        .ok_or_else(|| Status::internal_error("the object has no metadata"))
+}
+
+/// A stale resourceVersion or another uid is a conflict; none at all means whatever is there, where the kind allows it.
+fn check_versions(resource: &Resource, object: &mut Value, old: &Value) -> Result<(), Status> {
+    let name = old.name().to_owned();
+    let uid = object.uid();
+    if !uid.is_empty() && uid != old.uid() {
+        let kind = &resource.kind;
+        return Err(Status::precondition_failed(
+            &kind.group,
+            &kind.plural,
+            &name,
+            "UID",
+            uid,
+            old.uid(),
+        ));
+    }
+    match object.resource_version() {
+        "" | "0" if resource.strategy_options.updates_unconditionally => {
+            object.set(&["metadata", "resourceVersion"], old.resource_version());
+            Ok(())
+        }
+        "" | "0" => Err(prepare::missing_resource_version(resource, &name)),
+        version if version == old.resource_version() => Ok(()),
+        version => {
+            crate::endpoints::options::parse_revision(version)?;
+            Err(resource.modified(&name))
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! watch: where it starts. What it then sends is `watch_body`.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/watch.go`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_machinery::Status;
+use futures::future::ready;
+use futures::stream;
+use http::StatusCode;
+use http::header::HeaderValue;
+use rand::Rng;
+
+use super::watch_body::{WatchBody, WatchForm};
+use crate::endpoints::body::{ByteStream, ResponseBody};
+use crate::endpoints::websocket::{Messages, WebSocketClient};
+use crate::endpoints::{Context, Response};
+use crate::handlers::Core;
+use crate::registry::Resource;
+use crate::storage::scope::{ReadRevision, Scope};
+
+/// How long a watch without `timeoutSeconds` lasts at least; at most twice that, so that not all end together.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
+
+pub(super) async fn run(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+) -> Result<Response, Status> {
+    let query = &cx.query;
+    let form = WatchForm::new(core, cx, &cx.info)?;
+    let channel = (form.content_type(), form.messages());
+    let scope = Arc::new(cx.scope(resource)?);
+    let cache = resource.stored("watch")?;
+    resource
+        .wait_until_fresh(&core.caches, ReadRevision::Any)
+        .await?;
+    let watch = match scope.read_revision {
+        ReadRevision::At(revision) => match cache.watch_after(revision, scope) {
+            Ok(watch) => watch,
+            // A watch that cannot start where it was asked to says so as its only event, as upstream's cache does.
+            Err(oldest) => {
+                let event = form.error(&Status::too_old_resource_version(revision, oldest));
+                let events = stream::once(ready(Ok(event)));
+                return response(cx, channel, Box::pin(events)).await;
+            }
+        },
+        read_revision => {
+            resource
+                .wait_until_fresh(&core.caches, read_revision)
+                .await?;
+            cache.watch_from_now(scope, query.send_initial_events != Some(false))
+        }
+    };
+    let timeout = match query.timeout_seconds {
+        Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
+        _ => DEFAULT_TIMEOUT + DEFAULT_TIMEOUT.mul_f64(rand::rng().random_range(0.0..1.0)),
+    };
+    let events = WatchBody::new(
+        core.caches.clone(),
+        watch,
+        form,
+        timeout,
+        query.allow_watch_bookmarks,
+        query.send_initial_events == Some(true),
+        core.stop.clone(),
+        core.metrics.watchers.clone(),
+    );
+    response(cx, channel, Box::pin(events)).await
+}
+
+/// Events as the client reads them: as a body of a type, or as messages of a WebSocket.
+async fn response(
+    cx: &Context,
+    (content_type, messages): (HeaderValue, Messages),
+    events: ByteStream,
+) -> Result<Response, Status> {
+    Ok(match WebSocketClient::of(cx).await? {
+        Some(client) => client.response(events, messages),
+        None => Response::new(StatusCode::OK, content_type, ResponseBody::Stream(events)),
+    })
+}

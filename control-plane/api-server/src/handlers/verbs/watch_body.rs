@@ -1,0 +1,370 @@
+//! What a watch sends: one line of JSON or one frame of protobuf per change, made once per change and shared by all who watch
+//! the same.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::task::{Context as TaskContext, Poll};
+use std::time::Duration;
+
+use api_machinery::{ObjectMutExt, ProtobufObject, Status, protobuf_event};
+use auth::RequestInfo;
+use bytes::{Bytes, BytesMut};
+use futures::Stream;
+use http::header::HeaderValue;
+use prometheus_client::metrics::gauge::Gauge;
+use serde_json::{Value, json};
+use tokio::time::{Instant, Sleep};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use crate::endpoints::negotiation::{Accepted, Format, Shape};
+use crate::endpoints::websocket::Messages;
+use crate::endpoints::{Context, JSON, render};
+use crate::handlers::Core;
+use crate::registry::Resource;
+use crate::storage::cache::{
+    CacheEvent, CachedObject, Caches, Change, EventType, Watch, event_line,
+};
+
+/// How often an idle watch reports its revision, where bookmarks are allowed.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// A last bookmark is sent this long before the watch ends.
+const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
+/// Lines are joined into pieces of about this many bytes where several wait.
+const CHUNK_BYTES: usize = 32 << 10;
+const PROTOBUF_EVENTS: HeaderValue = HeaderValue::from_static(FORMATS[1]);
+const FORMATS: [&str; 2] = [
+    "application/json;stream=watch",
+    "application/vnd.kubernetes.protobuf;stream=watch",
+];
+
+/// In which form the objects are sent.
+pub(crate) struct WatchForm {
+    resource: Arc<Resource>,
+    accepted: Accepted,
+    include_object: String,
+    /// Stands for the form among the renditions that an event keeps.
+    id: u64,
+}
+
+impl WatchForm {
+    /// # Errors
+    /// 404 for an unknown resource, 406 for YAML, which has no form for streams.
+    pub fn new(core: &Core, cx: &Context, info: &RequestInfo) -> Result<Self, Status> {
+        use std::hash::{Hash, Hasher};
+        if cx.accepted.format == Format::Yaml {
+            return Err(Status::not_acceptable(&FORMATS));
+        }
+        let resource = core
+            .registry
+            .resource(&info.group, &info.version, &info.resource)
+            .ok_or_else(Status::no_such_path)?;
+        let mut hasher = std::hash::DefaultHasher::new();
+        (
+            &cx.accepted,
+            &resource.api_version,
+            &cx.query.include_object,
+        )
+            .hash(&mut hasher);
+        Ok(Self {
+            resource,
+            accepted: cx.accepted,
+            include_object: cx.query.include_object.clone(),
+            id: hasher.finish(),
+        })
+    }
+
+    /// What the response says of itself.
+    pub fn content_type(&self) -> HeaderValue {
+        match self.accepted.format {
+            Format::Protobuf => PROTOBUF_EVENTS,
+            _ => JSON,
+        }
+    }
+
+    /// How the events become messages of a WebSocket.
+    pub fn messages(&self) -> Messages {
+        match self.accepted.format {
+            Format::Protobuf => Messages::Frames,
+            _ => Messages::Lines,
+        }
+    }
+
+    fn is_plain(&self) -> bool {
+        self.accepted.is_plain() && self.resource.conversion.is_none()
+    }
+
+    /// Whether the objects' own protobuf forms are sent.
+    fn is_stored_protobuf(&self) -> bool {
+        self.accepted.format == Format::Protobuf && self.resource.conversion.is_none()
+    }
+
+    /// An event about an object of the cache as it is.
+    fn stored(&self, event_type: EventType, object: &CachedObject, first: bool) -> Bytes {
+        match self.is_stored_protobuf() {
+            true => self.protobuf(event_type, &object.protobuf()),
+            false => self.line(event_type, &object.json, first),
+        }
+    }
+
+    fn line(&self, event_type: EventType, json: &[u8], first: bool) -> Bytes {
+        if self.is_plain() {
+            return event_line(event_type, json);
+        }
+        if self.is_stored_protobuf() {
+            let encoded = ProtobufObject::encode(json).unwrap_or_default();
+            return self.protobuf(event_type, &encoded);
+        }
+        match render::event_object(
+            &self.resource,
+            self.accepted,
+            &self.include_object,
+            first,
+            json,
+        ) {
+            Ok(object) => self.written(event_type.as_str(), &object),
+            Err(status) => self.error(&status),
+        }
+    }
+
+    fn protobuf(&self, event_type: EventType, object: &ProtobufObject) -> Bytes {
+        match self.accepted.shape {
+            _ if object.bytes().is_empty() => {
+                self.error(&Status::internal_error("a stored value is not valid JSON"))
+            }
+            Shape::Metadata(version) => {
+                protobuf_event(event_type.as_str(), &object.partial(version))
+            }
+            _ => protobuf_event(event_type.as_str(), object.bytes()),
+        }
+    }
+
+    fn written(&self, event_type: &str, object: &Value) -> Bytes {
+        if self.accepted.format == Format::Protobuf {
+            let encoded = render::encoded(object).unwrap_or_default();
+            return protobuf_event(event_type, encoded.bytes());
+        }
+        Bytes::from(format!(
+            "{{\"type\":\"{event_type}\",\"object\":{object}}}\n"
+        ))
+    }
+
+    /// What is sent in place of an event, where there is none.
+    pub fn error(&self, status: &Status) -> Bytes {
+        let status = serde_json::from_slice(&status.to_json()).unwrap_or_default();
+        self.written("ERROR", &status)
+    }
+
+    fn event(&self, event: &CacheEvent, event_type: EventType, first: bool) -> Bytes {
+        if self.is_plain() {
+            return event.line(event_type);
+        }
+        // Tables alone differ in their first event.
+        let first = first && matches!(self.accepted.shape, Shape::Table(_));
+        let id = self
+            .id
+            .wrapping_add(event_type as u64 * 2 + u64::from(first));
+        event.rendition(id, || match (event_type, &event.current) {
+            (EventType::Added | EventType::Modified, Some(object)) => {
+                self.stored(event_type, object, first)
+            }
+            _ => match event.object(event_type) {
+                Some((_, json)) => self.line(event_type, &json, first),
+                None => Bytes::new(),
+            },
+        })
+    }
+
+    fn bookmark(&self, revision: u64, ends_initial_events: bool) -> Bytes {
+        let mut object = json!({
+            "kind": self.resource.kind.kind,
+            "apiVersion": self.resource.api_version,
+            "metadata": {"resourceVersion": revision.to_string(), "creationTimestamp": null},
+        });
+        match self.accepted.shape {
+            Shape::Metadata(version) => {
+                object.set(&["kind"], "PartialObjectMetadata");
+                object.set(&["apiVersion"], format!("meta.k8s.io/{version}"));
+            }
+            Shape::Table(version) => {
+                object = json!({
+                    "kind": "Table",
+                    "apiVersion": format!("meta.k8s.io/{version}"),
+                    "metadata": {"resourceVersion": revision.to_string()},
+                    "columnDefinitions": null,
+                    "rows": [{"cells": [], "object": object}],
+                });
+            }
+            _ => {}
+        }
+        if ends_initial_events {
+            let end = match self.accepted.shape {
+                Shape::Table(_) => &mut object["rows"][0]["object"],
+                _ => &mut object,
+            };
+            end.set(
+                &["metadata", "annotations", "k8s.io/initial-events-end"],
+                "true",
+            );
+        }
+        self.written("BOOKMARK", &object)
+    }
+}
+
+/// The stream of lines.
+pub(super) struct WatchBody {
+    caches: Arc<Caches>,
+    watch: Watch,
+    form: WatchForm,
+    first: bool,
+    ended: bool,
+    bookmarks: bool,
+    /// Whether a bookmark marks where the initial events end.
+    marks_initial_events: bool,
+    deadline: Instant,
+    timer: Pin<Box<Sleep>>,
+    /// The server is stopping.
+    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+    watchers: Gauge<i64, AtomicI64>,
+}
+
+impl WatchBody {
+    pub fn new(
+        caches: Arc<Caches>,
+        watch: Watch,
+        form: WatchForm,
+        timeout: Duration,
+        bookmarks: bool,
+        marks_initial_events: bool,
+        stop: CancellationToken,
+        watchers: Gauge<i64, AtomicI64>,
+    ) -> Self {
+        watchers.inc();
+        let deadline = Instant::now() + timeout;
+        let mut body = Self {
+            caches,
+            watch,
+            form,
+            first: true,
+            ended: false,
+            bookmarks,
+            marks_initial_events: marks_initial_events && bookmarks,
+            deadline,
+            timer: Box::pin(tokio::time::sleep_until(deadline)),
+            stopped: Box::pin(stop.cancelled_owned()),
+            watchers,
+        };
+        body.set_timer();
+        body
+    }
+
+    fn set_timer(&mut self) {
+        let mut at = self.deadline;
+        if self.bookmarks {
+            let now = Instant::now();
+            let last = self
+                .deadline
+                .checked_sub(BOOKMARK_BEFORE_END)
+                .unwrap_or(self.deadline);
+            let next = now + BOOKMARK_INTERVAL;
+            at = if now < last {
+                next.min(last)
+            } else {
+                self.deadline
+            };
+        }
+        self.timer.as_mut().reset(at);
+    }
+
+    /// Lines that are there, up to a piece's size.
+    fn ready(&mut self) -> Option<Bytes> {
+        let mut single: Option<Bytes> = None;
+        let mut joined = BytesMut::new();
+        while joined.len() < CHUNK_BYTES {
+            let Some(line) = self.next_line() else { break };
+            match (&single, joined.is_empty()) {
+                (None, true) => single = Some(line),
+                (Some(one), true) => {
+                    joined.extend_from_slice(one);
+                    joined.extend_from_slice(&line);
+                }
+                _ => joined.extend_from_slice(&line),
+            }
+        }
+        if joined.is_empty() {
+            single
+        } else {
+            Some(joined.freeze())
+        }
+    }
+
+    fn next_line(&mut self) -> Option<Bytes> {
+        loop {
+            let line = match self.watch.next_change()? {
+                Change::Complete(revision) if self.marks_initial_events => {
+                    return Some(self.form.bookmark(revision, true));
+                }
+                Change::Complete(_) => continue,
+                Change::Exists(object) => self.form.stored(EventType::Added, &object, self.first),
+                Change::Event(event, event_type) => self.form.event(&event, event_type, self.first),
+            };
+            self.first = false;
+            return Some(line);
+        }
+    }
+
+    /// A bookmark, where nothing waits that it would skip.
+    fn due(&mut self) -> Option<Bytes> {
+        if Instant::now() >= self.deadline {
+            self.ended = true;
+            return None;
+        }
+        let revision = self.form.resource.revision(&self.caches);
+        self.set_timer();
+        let mut nobody = TaskContext::from_waker(std::task::Waker::noop());
+        if let Poll::Ready(goes_on) = self.watch.poll_more(&mut nobody) {
+            self.ended = !goes_on;
+            if let Some(lines) = self.ready() {
+                return Some(lines);
+            }
+        }
+        Some(self.form.bookmark(revision, false))
+    }
+}
+
+impl Stream for WatchBody {
+    type Item = Result<Bytes, std::io::Error>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
+        let body = self.get_mut();
+        loop {
+            if let Some(lines) = body.ready() {
+                return Poll::Ready(Some(Ok(lines)));
+            }
+            if body.ended {
+                return Poll::Ready(None);
+            }
+            if let Poll::Ready(goes_on) = body.watch.poll_more(cx) {
+                body.ended = !goes_on;
+                continue;
+            }
+            if body.stopped.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(None);
+            }
+            match body.timer.as_mut().poll(cx) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(()) => {
+                    if let Some(lines) = body.due() {
+                        return Poll::Ready(Some(Ok(lines)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Drop for WatchBody {
+    fn drop(&mut self) {
+        self.watchers.dec();
+    }
+}

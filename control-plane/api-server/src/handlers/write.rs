@@ -1,0 +1,184 @@
+//! The last step of every write: one transaction that changes an object if it is still as it was read.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/store.go`.
+
+use std::sync::Arc;
+
+use api_machinery::{ObjectExt, ObjectMutExt, Status, same};
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::endpoints::Context;
+use crate::handlers::Core;
+use crate::registry::Resource;
+use crate::storage::cache::{CachedObject, with_resource_version};
+use crate::storage::codec::{decode, encode};
+use crate::storage::errors::from_store;
+use crate::storage::store::{Compare, Op, Revision, Txn};
+
+/// Conditions and operations beside the object's own, committed with it (allocated addresses).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExtraOps {
+    pub compares: Vec<Compare>,
+    pub ops: Vec<Op>,
+}
+
+impl ExtraOps {
+    /// Changes another object, if it still is at its resourceVersion.
+    pub fn change(&mut self, resource: &Resource, object: &Value) -> Result<(), Status> {
+        let key = storage_key(resource, &resource.key(object.namespace(), object.name()))?;
+        self.compares.push(Compare::ModRevision {
+            key: key.clone(),
+            revision: crate::endpoints::options::parse_revision(object.resource_version())?,
+        });
+        let mut object = object.clone();
+        object.remove_field(&["metadata", "resourceVersion"]);
+        self.ops.push(Op::Put {
+            key,
+            value: encode(&object)?,
+            lease: 0,
+        });
+        Ok(())
+    }
+}
+
+/// What came of a write.
+pub(crate) enum Outcome {
+    /// The object as a client gets it.
+    Done(Bytes),
+    /// Nothing had to be written, if the object is still as it was read.
+    Unchanged,
+    /// The object is not as expected; this is what is there.
+    Changed(Option<Arc<CachedObject>>),
+    /// The object is as expected, but a companion's condition did not hold.
+    ExtraCompareFailed,
+}
+
+fn storage_key(resource: &Resource, key: &str) -> Result<Bytes, Status> {
+    let cache = resource.stored("write")?;
+    Ok([&cache.prefix, key].concat().into())
+}
+
+/// Whether the store holds `value` for an object already. The order of fields does not count.
+pub(crate) async fn is_stored(
+    core: &Core,
+    resource: &Resource,
+    object: &CachedObject,
+    value: &[u8],
+) -> Result<bool, Status> {
+    let key = storage_key(resource, &object.key)?;
+    match core.store.get(&key).await.map_err(from_store)?.0 {
+        Some(entry) if entry.mod_revision == object.revision => {
+            Ok(entry.value == value || same(&decode(&entry.value)?, &decode(value)?))
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Puts an object that is at `expected` (0: does not exist).
+pub(crate) async fn put(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    key: &str,
+    expected: Revision,
+    value: Bytes,
+    mut extra_ops: ExtraOps,
+) -> Result<Outcome, Status> {
+    let stored_at = storage_key(resource, key)?;
+    let lease = match resource.kind.plural.as_ref() == "events" {
+        true => core
+            .event_leases
+            .current(core.store.as_ref())
+            .await
+            .map_err(from_store)?,
+        false => 0,
+    };
+    let op = Op::Put {
+        key: stored_at.clone(),
+        value: value.clone(),
+        lease,
+    };
+    if let Some(crd_state) = &resource.crd_state {
+        extra_ops.compares.push(crd_state.unchanged());
+    }
+    let result = commit(core, cx, stored_at, expected, op, extra_ops).await?;
+    if result.succeeded {
+        let json = with_resource_version(&value, result.revision)
+            .ok_or_else(|| Status::internal_error("the object has no metadata"))?;
+        return Ok(Outcome::Done(resource.shown(json).await?));
+    }
+    let outcome = failed(key, expected, result.gets.into_iter().next().flatten());
+    if let (Outcome::ExtraCompareFailed, Some(crd_state)) = (&outcome, &resource.crd_state) {
+        crd_state
+            .refresh(&core.registry, &core.caches, resource)
+            .await?;
+    }
+    Ok(outcome)
+}
+
+/// Deletes an object that is at `expected`.
+pub(crate) async fn delete(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    object: &CachedObject,
+    extra_ops: ExtraOps,
+) -> Result<Outcome, Status> {
+    let stored_at = storage_key(resource, &object.key)?;
+    let op = Op::Delete {
+        key: stored_at.clone(),
+    };
+    let result = commit(core, cx, stored_at, object.revision, op, extra_ops).await?;
+    if result.succeeded {
+        return Ok(Outcome::Done(object.json_at(result.revision)));
+    }
+    Ok(failed(
+        &object.key,
+        object.revision,
+        result.gets.into_iter().next().flatten(),
+    ))
+}
+
+async fn commit(
+    core: &Core,
+    cx: &Context,
+    key: Bytes,
+    expected: Revision,
+    op: Op,
+    extra_ops: ExtraOps,
+) -> Result<crate::storage::store::TxnResult, Status> {
+    // A webhook with `failurePolicy: Ignore` that the deadline cut off has not allowed the write.
+    cx.deadline
+        .map(crate::endpoints::deadline::left)
+        .transpose()?;
+    let mut compares = vec![Compare::ModRevision {
+        key: key.clone(),
+        revision: expected,
+    }];
+    compares.extend(extra_ops.compares);
+    let mut then = vec![op];
+    then.extend(extra_ops.ops);
+    let txn = Txn {
+        compares,
+        then,
+        otherwise: vec![Op::Get { key }],
+        fence: cx.fence.clone(),
+    };
+    let result = core.store.txn(txn).await.map_err(from_store)?;
+    if result.succeeded {
+        cx.recorder.written();
+    }
+    Ok(result)
+}
+
+fn failed(key: &str, expected: Revision, found: Option<crate::storage::store::Entry>) -> Outcome {
+    if found.as_ref().map_or(0, |e| e.mod_revision) == expected {
+        return Outcome::ExtraCompareFailed;
+    }
+    Outcome::Changed(
+        found
+            .and_then(|entry| CachedObject::new(key.into(), &entry))
+            .map(Arc::new),
+    )
+}

@@ -1,0 +1,157 @@
+//! The API for callers in the process: the same pipeline, without HTTP.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/config_selfclient.go`.
+
+mod aggregated_watch;
+mod equivalents;
+mod node_stats;
+
+use std::sync::{Arc, OnceLock};
+
+use api_client::{Backend, Call, RawEvent, Verb, WatchStream};
+use api_machinery::Status;
+use async_trait::async_trait;
+use auth::UserInfo;
+use bytes::Bytes;
+use futures::StreamExt;
+use http::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
+use http::{HeaderMap, Method};
+
+use crate::aggregator;
+use crate::endpoints::Request;
+use crate::endpoints::body::RequestBody;
+use crate::handlers::Core;
+use crate::proxy::succeeded;
+use crate::storage::cache::{Change, EventType, KindCache, Watch};
+use crate::storage::scope::Scope;
+
+/// Hands calls to the API server; empty until it is started.
+#[derive(Default)]
+pub(crate) struct Loopback(OnceLock<Arc<Core>>);
+
+impl Loopback {
+    pub fn fill(&self, core: Arc<Core>) {
+        // Only the start fills it, once.
+        let _ = self.0.set(core);
+    }
+
+    pub(crate) fn core(&self) -> Result<&Arc<Core>, Status> {
+        self.0
+            .get()
+            .ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
+    }
+}
+
+/// What upstream's components call themselves: it names the owners of fields, and stands in the audit log.
+fn agent(user: &str) -> HeaderValue {
+    HeaderValue::from_static(match user {
+        "system:apiserver" => "kube-apiserver",
+        "system:kube-scheduler" => "kube-scheduler",
+        _ => "kube-controller-manager",
+    })
+}
+
+#[async_trait]
+impl Backend for Loopback {
+    async fn call(&self, call: Call) -> Result<Bytes, Status> {
+        let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
+        let mut headers = HeaderMap::new();
+        if !call.content_type.is_empty() {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(call.content_type));
+        }
+        headers.insert(USER_AGENT, agent(&call.user.name));
+        let request = Request {
+            method: match call.verb {
+                Verb::Get => Method::GET,
+                Verb::Post => Method::POST,
+                Verb::Put => Method::PUT,
+                Verb::Patch => Method::PATCH,
+                Verb::Delete => Method::DELETE,
+            },
+            path: path.to_owned(),
+            query: query.to_owned(),
+            headers,
+            body: RequestBody::Ready(call.body),
+            peer: None,
+            remote: None,
+            connection: None,
+            user: Some(Arc::new(UserInfo {
+                name: call.user.name.clone(),
+                groups: call.user.groups.clone(),
+                ..UserInfo::default()
+            })),
+            fence: call.fence,
+            upgrade: None,
+        };
+        let core = self.core()?;
+        let body = succeeded(core.handle(request).await?).await?;
+        match core.aggregator.is_remote(path) {
+            true => body.collect_within(aggregator::RESPONSE_BYTES_LIMIT).await,
+            false => body.collect().await,
+        }
+    }
+
+    fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
+        let core = self.core()?;
+        if core.aggregator.serves(group, plural).is_some() {
+            return Ok(aggregated_watch::watch(core.clone(), group, plural));
+        }
+        let resource = core
+            .registry
+            .preferred(group, plural)
+            .ok_or_else(Status::no_such_path)?;
+        resource.stored("watch")?;
+        let cache = resource.source().ok_or_else(Status::no_such_path)?.clone();
+        let feed = Feed { cache, watch: None };
+        Ok(Box::pin(
+            futures::stream::unfold(feed, Feed::step).flat_map(futures::stream::iter),
+        ))
+    }
+}
+
+/// Watches a cache; starts over by itself when it was cut off.
+struct Feed {
+    cache: Arc<KindCache>,
+    watch: Option<Watch>,
+}
+
+impl Feed {
+    async fn step(self) -> Option<(Vec<RawEvent>, Self)> {
+        let Self { cache, watch } = self;
+        let mut events = Vec::new();
+        let mut watch = match watch {
+            Some(mut watch) => match std::future::poll_fn(|cx| watch.poll_more(cx)).await {
+                true => watch,
+                false => {
+                    events.push(RawEvent::Restarted);
+                    everything(&cache)
+                }
+            },
+            None => everything(&cache),
+        };
+        events.extend(std::iter::from_fn(|| watch.next_change()).filter_map(raw));
+        let watch = Some(watch);
+        Some((events, Self { cache, watch }))
+    }
+}
+
+fn everything(cache: &KindCache) -> Watch {
+    cache.watch_from_now(Arc::new(Scope::everything()), true)
+}
+
+fn raw(change: Change) -> Option<RawEvent> {
+    let (event, event_type) = match change {
+        Change::Exists(object) => {
+            return Some(RawEvent::Applied {
+                json: object.json.clone(),
+            });
+        }
+        Change::Complete(_) => return Some(RawEvent::Synced),
+        Change::Event(event, event_type) => (event, event_type),
+    };
+    let (_, json) = event.object(event_type)?;
+    Some(match event_type {
+        EventType::Deleted => RawEvent::Deleted { json },
+        EventType::Added | EventType::Modified => RawEvent::Applied { json },
+    })
+}

@@ -1,0 +1,197 @@
+//! Hands a request on to another HTTP server (a node's agent, a pod, a service) and its response back, upgraded connections
+//! byte for byte.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/proxy`.
+
+mod exchange;
+mod headers;
+mod links;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_machinery::{Reason, Status, decode_response};
+use bytes::Bytes;
+use dialer::{Dialer, Stream, Target};
+use http::header::{HOST, HeaderValue};
+use http::{Method, Request, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+
+use crate::endpoints::body::{BODY_BYTES_LIMIT, RequestBody, ResponseBody};
+use crate::endpoints::{Context, Response};
+
+pub(crate) use exchange::{Outgoing, Reply, exchange, outgoing_body, passed_on};
+pub(crate) use headers::{ProxyPrefix, outgoing as outgoing_headers};
+
+/// How long a TLS handshake with another server may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes of a page: what a node with some thousand containers reports of them, ten times over.
+const PAGE_BYTES_LIMIT: usize = 32 << 20;
+/// How long another server may take until it begins to respond.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes of a rejection's text that are passed on.
+const ERROR_BYTES_LIMIT: usize = 2048;
+
+/// Where a request goes.
+pub(crate) struct Destination {
+    pub target: Target,
+    /// With TLS, verified against this; plain HTTP without it.
+    pub tls: Option<Arc<rustls::ClientConfig>>,
+    /// Path and query.
+    pub path: String,
+    /// For proxies: how the client sees the other server.
+    pub proxy_prefix: Option<ProxyPrefix>,
+}
+
+fn unreachable(to: &Destination, error: impl std::fmt::Display) -> Status {
+    if to.proxy_prefix.is_some() {
+        return Status::service_unavailable(format!("error trying to reach service: {error}"));
+    }
+    let message = format!("error dialing backend: {error}");
+    Status::new(500, Reason::InternalError, message)
+}
+
+/// Sends the request of `cx` on. With `as_status` a rejection becomes a `Status`.
+///
+/// # Errors
+/// 500, or 503 for a proxy, where the other server cannot be reached; its own rejection with `as_status`.
+pub(crate) async fn forward(
+    dialer: &Dialer,
+    cx: &Context,
+    to: Destination,
+    body: RequestBody,
+    as_status: bool,
+) -> Result<Response, Status> {
+    let stream = open(dialer, &to).await?;
+    send(cx, &to, stream, body, as_status).await
+}
+
+/// Asks for a page in this server's own name.
+///
+/// # Errors
+/// 500 where the other server cannot be reached, and its own rejection.
+pub(crate) async fn page(dialer: &Dialer, to: Destination) -> Result<Bytes, Status> {
+    let stream = open(dialer, &to).await?;
+    let request = Request::get(&to.path).header(HOST, to.target.address().to_string());
+    let request = request.body(outgoing_body(RequestBody::Ready(Bytes::new()), false));
+    let request = request.map_err(Status::internal_error)?;
+    let reply = tokio::time::timeout(PAGE_TIMEOUT, exchange(stream, request, None)).await;
+    let reply = reply.map_err(|late| unreachable(&to, late))?;
+    let response = match reply.map_err(|e| unreachable(&to, e))? {
+        Reply::Switched(response) => response,
+        Reply::Received(response) => passed_on(response),
+    };
+    let body = succeeded(response).await?;
+    body.collect_within(PAGE_BYTES_LIMIT).await
+}
+
+/// A connection to where a request goes.
+async fn open(dialer: &Dialer, to: &Destination) -> Result<Stream, Status> {
+    let stream = dialer.connect(&to.target).await;
+    let stream = stream.map_err(|e| unreachable(to, e))?;
+    let Some(tls) = &to.tls else {
+        return Ok(stream);
+    };
+    let name = ServerName::IpAddress(to.target.host.ip().into());
+    let handshake = TlsConnector::from(tls.clone()).connect(name, stream);
+    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
+        .await
+        .map_err(|_| unreachable(to, "TLS handshake timeout"))?
+        .map_err(|e| unreachable(to, e))?;
+    Ok(Box::new(stream))
+}
+
+async fn send(
+    cx: &Context,
+    to: &Destination,
+    stream: Stream,
+    body: RequestBody,
+    as_status: bool,
+) -> Result<Response, Status> {
+    let upgrade = cx.upgrade.lock().take();
+    let mut headers = headers::outgoing(&cx.headers, upgrade.is_some());
+    let server = to.target.address().to_string();
+    let host = HeaderValue::from_str(&server).map_err(Status::internal_error)?;
+    headers.insert(HOST, host);
+    if let Some(proxy_prefix) = &to.proxy_prefix {
+        proxy_prefix.set_forwarded_uri(&mut headers);
+    }
+    let mut request = Request::new(outgoing_body(body, upgrade.is_some()));
+    *request.method_mut() = cx.method.clone();
+    *request.uri_mut() = to.path.parse().map_err(Status::internal_error)?;
+    *request.headers_mut() = headers;
+    let reply = exchange(stream, request, upgrade).await;
+    let response = match reply.map_err(|e| unreachable(to, e))? {
+        Reply::Switched(response) => return Ok(response),
+        Reply::Received(response) => response,
+    };
+    if as_status && !response.status().is_success() {
+        return Err(rejection(response.status(), response.into_body()).await);
+    }
+    let mut response = passed_on(response);
+    if let Some(proxy_prefix) = to.proxy_prefix.clone() {
+        let asked = cx.headers.get(HOST).and_then(|host| host.to_str().ok());
+        let asked = asked.unwrap_or_default().to_owned();
+        proxy_prefix.adapt(&mut response.headers, &server, &asked);
+        if cx.method != Method::HEAD {
+            links::adapt(&mut response, move |link| {
+                proxy_prefix.location(link, &server, &asked)
+            });
+        }
+    }
+    Ok(response)
+}
+
+/// The body of a success.
+///
+/// # Errors
+/// The error in an error response, which is passed on as any other until somebody reads it.
+pub(crate) async fn succeeded(response: Response) -> Result<ResponseBody, Status> {
+    if !response.status.is_client_error() && !response.status.is_server_error() {
+        return Ok(response.body);
+    }
+    let text = response.body.collect_within(BODY_BYTES_LIMIT).await?;
+    Err(error_status(response.status, &text))
+}
+
+/// The other server's words as a `Status`.
+async fn rejection(status: StatusCode, mut body: Incoming) -> Status {
+    let mut text = Vec::new();
+    while let Some(Ok(frame)) = body.frame().await {
+        if let Ok(data) = frame.into_data() {
+            text.extend_from_slice(&data);
+        }
+        if text.len() > ERROR_BYTES_LIMIT {
+            text.truncate(ERROR_BYTES_LIMIT);
+            break;
+        }
+    }
+    error_status(status, &text)
+}
+
+fn error_status(status: StatusCode, text: &[u8]) -> Status {
+    if let Ok(status) = decode_response::<Status>(text)
+        && !status.message.is_empty()
+    {
+        return status;
+    }
+    let text = &text[..text.len().min(ERROR_BYTES_LIMIT)];
+    let text = String::from_utf8_lossy(text).trim().to_owned();
+    let reason = match status.as_u16() {
+        400 => Reason::BadRequest,
+        401 => Reason::Unauthorized,
+        403 => Reason::Forbidden,
+        404 => Reason::NotFound,
+        503 => Reason::ServiceUnavailable,
+        _ => Reason::InternalError,
+    };
+    let message = if text.is_empty() {
+        status.to_string()
+    } else {
+        text
+    };
+    Status::new(status.as_u16(), reason, message)
+}

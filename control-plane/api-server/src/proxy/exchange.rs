@@ -1,0 +1,97 @@
+//! One request to another server and its response, over a connection that is open already; upgraded ones byte for byte.
+
+use bytes::Bytes;
+use futures::StreamExt;
+use http::header::{CONNECTION, TRANSFER_ENCODING};
+use http::{Request, StatusCode};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, BodyStream, Full};
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::endpoints::Response;
+use crate::endpoints::body::{RequestBody, ResponseBody};
+
+/// The body of a request that is sent on.
+pub(crate) type Outgoing = BoxBody<Bytes, hyper::Error>;
+
+/// Another server's response.
+pub(crate) enum Reply {
+    /// The client's connection is joined with the server's.
+    Switched(Response),
+    Received(http::Response<Incoming>),
+}
+
+/// The body as it arrives. One that asks for an upgrade has none.
+pub(crate) fn outgoing_body(body: RequestBody, upgrades: bool) -> Outgoing {
+    let ready = |bytes| Full::new(bytes).map_err(|never| match never {}).boxed();
+    match body {
+        RequestBody::Incoming(body) if !upgrades => body.boxed(),
+        RequestBody::Incoming(_) => ready(Bytes::new()),
+        RequestBody::Ready(bytes) => ready(bytes),
+    }
+}
+
+/// Sends a request over HTTP/1.1. Where the server agrees to an upgrade, the client's connection goes on as that.
+pub(crate) async fn exchange<S>(
+    stream: S,
+    request: Request<Outgoing>,
+    upgrade: Option<OnUpgrade>,
+) -> Result<Reply, hyper::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "proxied connection failed");
+        }
+    });
+    let mut response = sender.send_request(request).await?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS
+        && let Some(client) = upgrade
+    {
+        let backend = hyper::upgrade::on(&mut response);
+        tokio::spawn(join(client, backend));
+        return Ok(Reply::Switched(Response {
+            status: response.status(),
+            headers: response.headers().clone(),
+            body: ResponseBody::default(),
+        }));
+    }
+    Ok(Reply::Received(response))
+}
+
+/// The response for the client, its body as it arrives.
+pub(crate) fn passed_on(response: http::Response<Incoming>) -> Response {
+    let (mut parts, body) = response.into_parts();
+    for name in [CONNECTION, TRANSFER_ENCODING] {
+        parts.headers.remove(name);
+    }
+    let pieces = BodyStream::new(body).filter_map(|frame| async move {
+        match frame {
+            Ok(frame) => frame.into_data().ok().map(Ok),
+            Err(error) => Some(Err(std::io::Error::other(error))),
+        }
+    });
+    Response {
+        status: match parts.status {
+            // Nobody asked for it.
+            StatusCode::SWITCHING_PROTOCOLS => StatusCode::BAD_GATEWAY,
+            status => status,
+        },
+        headers: parts.headers,
+        body: ResponseBody::Stream(Box::pin(pieces)),
+    }
+}
+
+/// Copies in both directions until both sides are done.
+async fn join(client: OnUpgrade, backend: OnUpgrade) {
+    match tokio::try_join!(client, backend) {
+        Ok((client, backend)) => relay::join(TokioIo::new(client), TokioIo::new(backend)).await,
+        Err(error) => tracing::debug!(%error, "proxied connection upgrade failed"),
+    }
+}

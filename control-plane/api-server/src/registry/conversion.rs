@@ -1,0 +1,107 @@
+//! Between the versions of a kind: what a client sees and what is stored.
+//!
+//! Two built-in kinds have more than one version: events (both groups over one storage) and autoscaling. A row names both
+//! directions. Of a custom resource only `apiVersion` changes, and what the other version does not have is lost.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/conversion`.
+
+mod autoscaling;
+mod events;
+mod webhook;
+
+use std::sync::Arc;
+
+use api_machinery::{ObjectMutExt, Status};
+use serde_json::Value;
+use structural::{Crd, Version};
+
+pub(crate) use webhook::Converter;
+
+/// The conversion between a served version and the stored one. Objects are changed in place, `apiVersion` included.
+#[derive(Clone)]
+pub(crate) enum Conversion {
+    BuiltIn(&'static ConversionFuncs),
+    Custom {
+        served: Arc<Version>,
+        stored: Arc<Version>,
+    },
+}
+
+/// All versions of a custom resource, served or not.
+pub(crate) struct CustomVersions {
+    pub spec: Arc<Crd>,
+    /// `None` for the conversion strategy `None`.
+    pub converter: Option<Arc<Converter>>,
+}
+
+impl CustomVersions {
+    pub fn find(&self, api_version: &str) -> Option<&Arc<Version>> {
+        let mut versions = self.spec.versions.iter();
+        versions.find(|version| *version.api_version == *api_version)
+    }
+
+    /// Objects as the webhook converts them: neither pruned nor defaulted.
+    ///
+    /// # Errors
+    /// Those of the webhook.
+    pub async fn convert(&self, objects: Vec<Value>, to: &str) -> Result<Vec<Value>, Status> {
+        match (&self.converter, self.find(to)) {
+            (Some(converter), Some(version)) => converter.convert(objects, version).await,
+            _ => Err(Status::internal_error(format!(
+                "no webhook converts to {to}"
+            ))),
+        }
+    }
+}
+
+/// Both directions for a built-in kind.
+pub(crate) struct ConversionFuncs {
+    pub to_stored: fn(&mut Value),
+    pub from_stored: fn(&mut Value),
+}
+
+impl Conversion {
+    pub fn to_stored(&self, object: &mut Value) {
+        match self {
+            Self::BuiltIn(funcs) => (funcs.to_stored)(object),
+            Self::Custom { stored, .. } => convert_to(stored, object),
+        }
+    }
+
+    pub fn to_served(&self, object: &mut Value) {
+        match self {
+            Self::BuiltIn(funcs) => (funcs.from_stored)(object),
+            Self::Custom { served, .. } => {
+                object.set(&["apiVersion"], &*served.api_version);
+                served.schema.fit(object);
+            }
+        }
+    }
+}
+
+/// Makes a custom resource one of the stored version of its CRD, in the present state of that.
+pub(crate) fn convert_to(version: &Version, object: &mut Value) {
+    object.set(&["apiVersion"], &*version.api_version);
+    version.schema.restore(object);
+}
+
+/// Group, version and kind as served.
+type Row = (&'static str, &'static str, &'static str, ConversionFuncs);
+
+static TABLE: &[Row] = &[
+    (
+        "autoscaling",
+        "v1",
+        "HorizontalPodAutoscaler",
+        autoscaling::V1,
+    ),
+    ("events.k8s.io", "v1", "Event", events::V1),
+];
+
+/// The conversion of a served version; none where it is the stored one.
+pub(crate) fn conversion_for(group: &str, version: &str, kind: &str) -> Option<Conversion> {
+    TABLE
+        .iter()
+        .find(|(g, v, k, _)| *g == group && *v == version && *k == kind)
+        .map(|(.., funcs)| Conversion::BuiltIn(funcs))
+}

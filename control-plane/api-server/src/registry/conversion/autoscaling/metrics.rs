@@ -1,0 +1,220 @@
+//! Metrics of autoscalers in the form that `autoscaling/v1` has for them in annotations.
+//!
+//! Both versions hold the same values, at other paths and under other names. A table says which.
+
+use api_machinery::{ObjectExt, ObjectMutExt, Quantity, as_internal};
+use serde_json::{Map, Value, json};
+
+/// One value of a source: its name in `v1`, in the order of that type, its path in `v2`, and what `v1` writes where it is
+/// unset.
+type Row = (&'static str, &'static [&'static str], Unset);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unset {
+    Left,
+    Empty,
+    Zero,
+}
+use Unset::{Empty, Left, Zero};
+
+/// What an autoscaler measures, or has measured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Section {
+    Spec,
+    Status,
+}
+
+const NAME: &[&str] = &["metric", "name"];
+const SELECTOR: &[&str] = &["metric", "selector"];
+
+/// The field of each source and its values, in a spec and in a status.
+const SOURCES: [(&str, &[Row], &[Row]); 5] = [
+    (
+        "object",
+        &[
+            ("target", &["describedObject"], Left),
+            ("metricName", NAME, Empty),
+            ("targetValue", &["target", "value"], Zero),
+            ("selector", SELECTOR, Left),
+            ("averageValue", &["target", "averageValue"], Left),
+        ],
+        &[
+            ("target", &["describedObject"], Left),
+            ("metricName", NAME, Empty),
+            ("currentValue", &["current", "value"], Zero),
+            ("selector", SELECTOR, Left),
+            ("averageValue", &["current", "averageValue"], Left),
+        ],
+    ),
+    (
+        "pods",
+        &[
+            ("metricName", NAME, Empty),
+            ("targetAverageValue", &["target", "averageValue"], Zero),
+            ("selector", SELECTOR, Left),
+        ],
+        &[
+            ("metricName", NAME, Empty),
+            ("currentAverageValue", &["current", "averageValue"], Zero),
+            ("selector", SELECTOR, Left),
+        ],
+    ),
+    ("resource", OF_RESOURCE, RESOURCE_NOW),
+    ("containerResource", OF_RESOURCE, RESOURCE_NOW),
+    (
+        "external",
+        &[
+            ("metricName", NAME, Empty),
+            ("metricSelector", SELECTOR, Left),
+            ("targetValue", &["target", "value"], Left),
+            ("targetAverageValue", &["target", "averageValue"], Left),
+        ],
+        &[
+            ("metricName", NAME, Empty),
+            ("metricSelector", SELECTOR, Left),
+            ("currentValue", &["current", "value"], Zero),
+            ("currentAverageValue", &["current", "averageValue"], Left),
+        ],
+    ),
+];
+/// Only containers' resources have a container.
+const OF_RESOURCE: &[Row] = &[
+    ("name", &["name"], Empty),
+    (
+        "targetAverageUtilization",
+        &["target", "averageUtilization"],
+        Left,
+    ),
+    ("targetAverageValue", &["target", "averageValue"], Left),
+    ("container", &["container"], Left),
+];
+const RESOURCE_NOW: &[Row] = &[
+    ("name", &["name"], Empty),
+    (
+        "currentAverageUtilization",
+        &["current", "averageUtilization"],
+        Left,
+    ),
+    ("currentAverageValue", &["current", "averageValue"], Zero),
+    ("container", &["container"], Left),
+];
+
+/// The source that a metric describes: its field, its rows.
+fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])> {
+    let source = SOURCES
+        .into_iter()
+        .find(|(field, ..)| metric.field(&[*field]).is_some());
+    source.map(|(field, spec, status)| (field, if of == Section::Spec { spec } else { status }))
+}
+
+/// A metric as `v1` writes it.
+pub(super) fn to_v1(metric: &Value, of: Section) -> Value {
+    let mut written = json!({"type": metric.text(&["type"])});
+    if let Some((field, rows)) = source(metric, of) {
+        let mut values = Map::new();
+        for (name, path, unset) in rows {
+            let value = match (metric[field].field(path), unset) {
+                (Some(value), _) => Some(in_order(path, value)),
+                (None, Left) => None,
+                (None, Empty) => Some("".into()),
+                (None, Zero) => Some("0".into()),
+            };
+            values.extend(value.map(|value| ((*name).to_owned(), value)));
+        }
+        written.set(&[field], values);
+    }
+    written
+}
+
+/// A value with its fields in the order of upstream's types.
+fn in_order(path: &[&str], value: &Value) -> Value {
+    match path {
+        ["describedObject"] => pick(value, &["kind", "name", "apiVersion"]),
+        ["metric", "selector"] => as_internal("metav1.LabelSelector", value),
+        _ => value.clone(),
+    }
+}
+
+/// Those of the fields that a value has, in this order.
+pub(super) fn pick(value: &Value, fields: &[&str]) -> Value {
+    let fields = fields.iter();
+    let pairs = fields.filter_map(|field| Some((*field, value.get(field)?.clone())));
+    pairs.collect()
+}
+
+/// A metric that `v1` has written.
+pub(super) fn from_v1(written: &Value, of: Section) -> Value {
+    let mut metric = json!({"type": written.text(&["type"])});
+    if let Some((field, rows)) = source(written, of) {
+        let mut values = json!({});
+        for (name, path, _) in rows {
+            if let Some(value) = written[field].field(&[*name]) {
+                values.set(path, value.clone());
+            }
+        }
+        if of == Section::Spec {
+            let target = target_type(field, &mut values);
+            values.set(&["target", "type"], target);
+        }
+        metric.set(&[field], values);
+    }
+    metric
+}
+
+/// `v1` does not say how a target is meant: the fields that are set decide.
+fn target_type(field: &str, values: &mut Value) -> &'static str {
+    let has = |values: &Value, name: &str| values.field(&["target", name]).is_some();
+    let average = has(values, "averageValue");
+    match field {
+        "object" if average => {
+            // It cannot leave out the value that is not meant.
+            let value = Quantity::parse(values.text(&["target", "value"]));
+            if value.is_ok_and(Quantity::is_zero) {
+                values.remove_field(&["target", "value"]);
+            }
+            "AverageValue"
+        }
+        "object" => "Value",
+        "external" if has(values, "value") => "Value",
+        "resource" | "containerResource" if has(values, "averageUtilization") => "Utilization",
+        _ => "AverageValue",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_are_written_as_upstream_does_and_read_again() {
+        for (of, metric, expect) in [
+            (
+                Section::Spec,
+                json!({"type": "Pods", "pods": {"metric": {"name": "m", "selector": {"matchLabels": {"a": "b"}}},
+                    "target": {"type": "AverageValue", "averageValue": "100"}}}),
+                r#"{"type":"Pods","pods":{"metricName":"m","targetAverageValue":"100","selector":{"matchLabels":{"a":"b"}}}}"#,
+            ),
+            (
+                Section::Spec,
+                json!({"type": "Object", "object": {"describedObject": {"kind": "Ingress", "name": "web"}, "metric": {"name": "m"},
+                    "target": {"type": "AverageValue", "averageValue": "2"}}}),
+                r#"{"type":"Object","object":{"target":{"kind":"Ingress","name":"web"},"metricName":"m","targetValue":"0","averageValue":"2"}}"#,
+            ),
+            (
+                Section::Spec,
+                json!({"type": "ContainerResource", "containerResource": {"name": "memory", "container": "web",
+                    "target": {"type": "Utilization", "averageUtilization": 60}}}),
+                r#"{"type":"ContainerResource","containerResource":{"name":"memory","targetAverageUtilization":60,"container":"web"}}"#,
+            ),
+            (
+                Section::Status,
+                json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 50, "averageValue": "0"}}}),
+                r#"{"type":"Resource","resource":{"name":"cpu","currentAverageUtilization":50,"currentAverageValue":"0"}}"#,
+            ),
+        ] {
+            let written = to_v1(&metric, of);
+            assert_eq!(written.to_string(), expect);
+            assert_eq!(from_v1(&written, of), metric);
+        }
+    }
+}

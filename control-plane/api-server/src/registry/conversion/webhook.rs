@@ -1,0 +1,66 @@
+//! Conversion of custom resources by their CRD's webhook: many objects in one call.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/conversion`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::{WebhookServer, WebhookServers};
+use api_machinery::{ObjectExt, Reason, Status, parse_json};
+use serde_json::Value;
+use structural::{ConversionReview, Version};
+
+/// How long one call may take, as in Kubernetes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Asks one webhook.
+pub(crate) struct Converter {
+    /// `spec.conversion.webhook` of the CRD.
+    webhook: Arc<Value>,
+    server: Arc<WebhookServer>,
+}
+
+impl Converter {
+    pub fn new(webhook: Arc<Value>, servers: &WebhookServers) -> Self {
+        Self {
+            server: servers.at(&webhook["clientConfig"]),
+            webhook,
+        }
+    }
+
+    /// Objects in another version, in their order. Those that are in it already are not sent.
+    ///
+    /// # Errors
+    /// 500 where the webhook does not respond, or returns other objects.
+    pub async fn convert(
+        &self,
+        objects: Vec<Value>,
+        wanted: &Version,
+    ) -> Result<Vec<Value>, Status> {
+        let is_other = |object: &Value| object.api_version() != &*wanted.api_version;
+        let others: Vec<Value> = objects.iter().filter(|o| is_other(o)).cloned().collect();
+        if others.is_empty() {
+            return Ok(objects);
+        }
+        let uid = api_machinery::new_uid();
+        let review = ConversionReview::new(&self.webhook, uid, &others, &wanted.api_version);
+        let converted = self.ask(&review).await;
+        let converted = converted.map_err(|why| Status::new(500, Reason::Unknown, why))?;
+        let mut converted = converted.into_iter();
+        let take = |object: Value| match is_other(&object) {
+            true => converted.next().unwrap_or(object),
+            false => object,
+        };
+        Ok(objects.into_iter().map(take).collect())
+    }
+
+    async fn ask(&self, review: &ConversionReview<'_>) -> Result<Vec<Value>, String> {
+        let body = review.request().to_string().into();
+        let lost = |why: String| format!("{} failed: {why}", review.name());
+        let reply = self.server.post(body, CALL_TIMEOUT).await;
+        let reply = reply.map_err(|error| lost(error.to_string()))?;
+        // It may hold as many values as a request.
+        let response = parse_json(&reply.body).map_err(|error| lost(error.to_string()))?;
+        review.read(response.value)
+    }
+}

@@ -1,0 +1,24 @@
+//! The resources that a CustomResourceDefinition defines. `controllers::crd` keeps them in sync with the store.
+//!
+//! A custom resource is written only while its CRD is as the writer knew it ([`CrdState`]). So what the store holds was
+//! written under the newest CRD that is older, and nothing is left of a kind whose objects were cleaned up.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/customresource_handler.go`.
+
+mod defaulting;
+mod info;
+mod state;
+mod view;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(crate) use defaulting::{Defaulting, apply_defaults};
+pub(crate) use info::CrdInfo;
+pub(crate) use state::CrdState;
+pub(crate) use view::View;
+
+/// The key prefix of CRDs in the store.
+pub(crate) const PREFIX: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
+/// All CRDs by name, whether or not their resources are served.
+pub(crate) type Crds = BTreeMap<Arc<str>, Arc<CrdInfo>>;

@@ -1,0 +1,112 @@
+//! Brings the objects in a cache into the form that the present schema gives them.
+//!
+//! Upstream does so each time an object is read. Here a cache holds objects as clients get them, so that lists and watches
+//! need not look into them: they are gone through once, when their CRD has changed.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use api_machinery::{ObjectExt, ObjectMutExt};
+use structural::{Conversion, Version};
+
+use super::CrdInfo;
+use crate::registry::conversion::convert_to;
+use crate::storage::cache::CachedObject;
+
+/// Bytes that new defaults may add to all objects of one resource together. The rest is served without them.
+const ADDED_BYTES_LIMIT: usize = 256 << 20;
+
+/// Renews what was written before the CRD's newest state. Of a CRD that was never changed all objects are as
+/// they should be.
+pub(crate) fn apply_defaults(crd: &CrdInfo) {
+    let Some(version) = crd.spec.storage_version() else {
+        return;
+    };
+    if crd.cache.len() == 0 || crd.object.parse().generation() <= 1 {
+        return;
+    }
+    let since = crd.object.revision;
+    // What a webhook has to convert stays as it is until somebody asks for it.
+    let converts = matches!(crd.spec.conversion, Conversion::None);
+    let is_meant = |object: &CachedObject| {
+        object.revision < since
+            && (converts || object.field("apiVersion").as_deref() == Some(&version.api_version))
+    };
+    let defaulting = Defaulting::new(version);
+    crd.cache.apply_defaults(|object| match is_meant(object) {
+        true => defaulting.of(object),
+        false => None,
+    });
+}
+
+/// One pass over objects of a resource.
+pub(crate) struct Defaulting<'v> {
+    version: &'v Version,
+    /// Bytes that the objects may still grow by.
+    budget: Cell<usize>,
+}
+
+impl<'v> Defaulting<'v> {
+    pub fn new(version: &'v Version) -> Self {
+        let budget = Cell::new(ADDED_BYTES_LIMIT);
+        Self { version, budget }
+    }
+
+    /// The object in its present form; none if it has that.
+    pub fn of(&self, object: &CachedObject) -> Option<Arc<CachedObject>> {
+        let (old, budget) = (object.parse(), self.budget.get());
+        let mut new = old.clone();
+        if budget > 0 {
+            convert_to(self.version, &mut new);
+        } else {
+            new.set(&["apiVersion"], &*self.version.api_version);
+            self.version.schema.fit(&mut new);
+        }
+        if new == old {
+            return None;
+        }
+        let new = CachedObject::new(object.key.clone(), &object.rewritten(new))?;
+        let added_bytes = new.json.len().saturating_sub(object.json.len());
+        self.budget.set(budget.saturating_sub(added_bytes));
+        if (1..=added_bytes).contains(&budget) {
+            tracing::warn!(
+                kind = &*self.version.kind,
+                limit_bytes = ADDED_BYTES_LIMIT,
+                "the CRD's new defaults are too large for all stored objects: further objects are read without them; make the defaults smaller"
+            );
+        }
+        Some(Arc::new(new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use structural::Crd;
+
+    use super::*;
+    use crate::storage::store::Entry;
+
+    #[test]
+    fn defaults_are_added_within_the_budget() {
+        let text = json!({"type": "string", "default": "x".repeat(100)});
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"text": text}}});
+        let versions = json!([{"name": "v2", "storage": true, "schema": schema}]);
+        let spec = Crd::new(&json!({"spec": {"group": "a.b", "versions": versions}}));
+        let defaulting = Defaulting::new(&spec.versions[0]);
+        defaulting.budget.set(200);
+        let entry = Entry {
+            key: "/a".into(),
+            value: r#"{"apiVersion":"a.b/v1","metadata":{"generation":1}}"#.into(),
+            create_revision: 1,
+            mod_revision: 1,
+            lease: 0,
+        };
+        let object = CachedObject::new("a".into(), &entry).expect("an object");
+        for has_default in [true, true, false] {
+            let renewed = defaulting.of(&object).expect("changed").parse();
+            assert_eq!(renewed["apiVersion"], "a.b/v2");
+            assert_eq!(renewed["text"].is_string(), has_default);
+        }
+    }
+}

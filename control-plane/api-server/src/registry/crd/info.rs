@@ -1,0 +1,235 @@
+//! From a CRD to the resources that it defines.
+
+use std::sync::Arc;
+
+use admission::WebhookServers;
+use api_machinery::{
+    FieldSelectorErrors, Kind, ObjectExt, STORAGE_ROOT, Subresource, Text, Verb, Verbs,
+};
+use serde_json::Value;
+use structural::{Crd, Version, condition};
+
+use super::{CrdState, View};
+use crate::registry::Resource;
+use crate::registry::conversion::{Conversion, Converter, CustomVersions};
+use crate::registry::types::Types;
+use crate::storage::cache::{CachedObject, Caches, KindCache};
+use crate::storage::scope::Scope;
+
+/// A CRD with what was made of it.
+#[derive(Clone)]
+pub(crate) struct CrdInfo {
+    pub object: Arc<CachedObject>,
+    pub spec: Arc<Crd>,
+    pub crd_state: Arc<CrdState>,
+    pub cache: Arc<KindCache>,
+    /// Its objects would be stored among those of a built-in kind: nothing is served.
+    pub is_reserved: bool,
+    /// The versions that are served, the preferred one first; none before its names are accepted.
+    pub served: Vec<Arc<Resource>>,
+    /// The stored version, which clients may not see.
+    pub stored: Option<Arc<Resource>>,
+}
+
+impl CrdInfo {
+    pub fn new(
+        object: Arc<CachedObject>,
+        value: &Value,
+        caches: &Caches,
+        webhooks: &WebhookServers,
+    ) -> Self {
+        let spec = Arc::new(Crd::with_text(value, object.json.clone()));
+        let name = object.name();
+        let crd_state = CrdState::new(name, object.revision, spec.terminating);
+        let prefix = prefix(&spec);
+        let key_prefix = format!("{prefix}/");
+        let is_reserved = caches.is_reserved(&key_prefix);
+        let cache = match is_reserved {
+            true => Arc::new(KindCache::new(key_prefix, None, Arc::default(), 0)),
+            false => caches.at_prefix(&key_prefix),
+        };
+        let mut crd = Self {
+            cache,
+            is_reserved,
+            crd_state: Arc::new(crd_state),
+            served: Vec::new(),
+            stored: None,
+            object,
+            spec,
+        };
+        let stored = crd.spec.storage_version().cloned();
+        let Some(stored) = stored.filter(|_| !is_reserved) else {
+            return crd;
+        };
+        let state = format!("{} {}", value.uid(), value.generation());
+        let converter = match &crd.spec.conversion {
+            structural::Conversion::None => None,
+            structural::Conversion::Webhook(webhook) => {
+                Some(Arc::new(Converter::new(webhook.clone(), webhooks)))
+            }
+        };
+        let all = Arc::new(CustomVersions {
+            spec: crd.spec.clone(),
+            converter: converter.clone(),
+        });
+        let resource = |version: &Arc<Version>| {
+            let kind = kind(&crd.spec, version, &stored, &state, &prefix);
+            crd.resource(kind, version, &stored, &all)
+        };
+        let is_plain = converter.is_none() || crd.holds_only(&stored, value);
+        let served = |version: &Arc<Version>| {
+            let resource = resource(version);
+            Arc::new(match &converter {
+                Some(converter) if !is_plain || version.name != stored.name => {
+                    let (version, stored) = (version.clone(), stored.clone());
+                    let view = View::new(crd.cache.clone(), version, stored, converter.clone());
+                    Resource {
+                        conversion: None,
+                        cache: Some(view.cache.clone()),
+                        view: Some(Arc::new(view)),
+                        ..resource
+                    }
+                }
+                _ => resource,
+            })
+        };
+        let versions = crd.spec.versions.iter().filter(|v| v.served);
+        let served = match crd.spec.established {
+            true => versions.map(served).collect(),
+            false => Vec::new(),
+        };
+        let stored = Arc::new(resource(&stored));
+        crd.served = served;
+        crd.stored = Some(stored);
+        crd
+    }
+
+    /// Whether all objects are stored in this version. `status.storedVersions` may have been cut before that was so.
+    fn holds_only(&self, stored: &Version, spec: &Value) -> bool {
+        let is_in_version = |object: &Arc<CachedObject>| {
+            object.field("apiVersion").as_deref() == Some(&stored.api_version)
+        };
+        spec.list(&["status", "storedVersions"]).len() <= 1
+            && self
+                .cache
+                .all(&Scope::everything())
+                .iter()
+                .all(is_in_version)
+    }
+
+    fn resource(
+        &self,
+        kind: Kind,
+        version: &Arc<Version>,
+        stored: &Arc<Version>,
+        all: &Arc<CustomVersions>,
+    ) -> Resource {
+        let conversion = (version.name != stored.name).then(|| Conversion::Custom {
+            served: version.clone(),
+            stored: stored.clone(),
+        });
+        Resource {
+            kind: Arc::new(kind),
+            version: version.name.to_string(),
+            api_version: version.api_version.to_string(),
+            conversion,
+            cache: Some(self.cache.clone()),
+            view: None,
+            stored_type: None,
+            strategy_options: &validation::CUSTOM_RESOURCE_OPTIONS,
+            types: Types::Custom(version.clone()),
+            crd_state: Some(self.crd_state.clone()),
+            versions: Some(all.clone()),
+        }
+    }
+
+    /// Whether another state of the CRD leads to the same resources.
+    pub fn is_same(&self, value: &Value, object: &CachedObject) -> bool {
+        let same = |path| part(&self.object, path) == part(object, path);
+        let is = |name| condition(value, name) == Some(true);
+        let spec = &self.spec;
+        *spec.uid == *value.uid()
+            && spec.names_accepted == condition(value, "NamesAccepted")
+            && spec.established == is("Established")
+            && spec.terminating == (is("Terminating") || value.is_being_deleted())
+            && same(&["spec"])
+            && same(&["status", "acceptedNames"])
+            && same(&["status", "storedVersions"])
+    }
+
+    /// Another state of the CRD counts now.
+    pub fn end(&self) {
+        self.crd_state.end();
+        self.cache.end_watches();
+        let views = self
+            .served
+            .iter()
+            .filter_map(|resource| resource.view.as_ref());
+        views.for_each(|view| view.end());
+    }
+}
+
+/// The bytes of an object within an object.
+fn part<'o>(object: &'o CachedObject, path: &[&str]) -> Option<&'o [u8]> {
+    let whole: &[u8] = &object.json;
+    path.iter().try_fold(whole, |within, name| {
+        api_machinery::scan::sub_object(within, name)
+    })
+}
+
+fn prefix(spec: &Crd) -> String {
+    let plural = spec.name.split('.').next().unwrap_or_default();
+    format!("{STORAGE_ROOT}/{}/{plural}", spec.group)
+}
+
+fn kind(spec: &Crd, version: &Version, stored: &Version, state: &str, prefix: &str) -> Kind {
+    let text = |text: &str| Text::Owned(text.to_owned());
+    let texts = |texts: &[Box<str>]| -> Vec<Text> { texts.iter().map(|t| text(t)).collect() };
+    let names = &spec.names;
+    let mut verbs = Verbs::ALL;
+    if spec.terminating {
+        for verb in [Verb::Create, Verb::Update, Verb::Patch] {
+            verbs = verbs.without(verb);
+        }
+    }
+    Kind {
+        group: text(&spec.group),
+        kind: text(&names.kind),
+        list_kind: text(&names.list_kind),
+        plural: text(&names.plural),
+        singular: text(&names.singular),
+        short_names: texts(&names.short_names),
+        categories: texts(&names.categories),
+        namespaced: spec.namespaced,
+        versions: vec![text(&version.name)],
+        storage_group: text(&spec.group),
+        storage_version: text(&stored.name),
+        hash_version: None,
+        verbs,
+        subresources: subresources(version),
+        storage_prefix: Some(text(prefix)),
+        generation: true,
+        selectable_fields: version.selectable_fields.clone(),
+        field_selector_errors: FieldSelectorErrors::NotSupported,
+        spec: Some(text(state)),
+    }
+}
+
+fn subresources(version: &Version) -> Vec<Subresource> {
+    let verbs = Verbs::GET_PATCH_UPDATE;
+    let status = version.has_status.then(|| Subresource {
+        name: "status".into(),
+        verbs,
+        group: None,
+        version: None,
+        kind: Text::Owned(version.kind.to_string()),
+    });
+    let scale = version.scale.as_ref().map(|_| Subresource {
+        name: "scale".into(),
+        verbs,
+        group: Some("autoscaling".into()),
+        version: Some("v1".into()),
+        kind: "Scale".into(),
+    });
+    status.into_iter().chain(scale).collect()
+}

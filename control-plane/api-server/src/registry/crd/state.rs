@@ -1,0 +1,109 @@
+//! The state of a CRD: whether the resources that were built from it are still current.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use api_machinery::Status;
+use bytes::Bytes;
+
+use super::PREFIX;
+use crate::registry::Resource;
+use crate::registry::snapshot::Registry;
+use crate::storage::cache::Caches;
+use crate::storage::store::{Compare, Revision};
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(crate) struct CrdState {
+    /// The CRD's key in the store.
+    key: Bytes,
+    /// The newest revision of the CRD at which all that its resources depend on is the same.
+    revision: AtomicU64,
+    /// Newer resources have replaced these.
+    is_outdated: AtomicBool,
+    /// The CRD is being deleted.
+    is_terminating: bool,
+}
+
+impl CrdState {
+    pub fn new(name: &str, revision: Revision, is_terminating: bool) -> Self {
+        Self {
+            key: format!("{PREFIX}{name}").into(),
+            revision: AtomicU64::new(revision),
+            is_outdated: AtomicBool::new(false),
+            is_terminating,
+        }
+    }
+
+    /// The CRD was written, and nothing changed that matters here.
+    pub fn goes_on(&self, revision: Revision) {
+        self.revision.store(revision, Ordering::Release);
+    }
+
+    pub fn end(&self) {
+        self.is_outdated.store(true, Ordering::Release);
+    }
+
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::Acquire)
+    }
+
+    /// The newest revision of the CRD that is known to define the same resources.
+    pub fn revision(&self) -> Revision {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// What must hold for a write.
+    pub fn unchanged(&self) -> Compare {
+        Compare::ModRevision {
+            key: self.key.clone(),
+            revision: self.revision(),
+        }
+    }
+
+    /// Waits until the newest state of this CRD in the cache is served. Changes of other CRDs cost no time.
+    ///
+    /// # Errors
+    /// 504 where this takes too long.
+    pub async fn settle(&self, registry: &Registry, caches: &Caches) -> Result<(), Status> {
+        let name = String::from_utf8_lossy(&self.key[PREFIX.len()..]);
+        let cached = caches.at_prefix(PREFIX).get(&name);
+        match cached.is_some_and(|cached| cached.revision == self.revision()) {
+            true => Ok(()),
+            false => registry.settle(caches).await,
+        }
+    }
+
+    /// After a write that failed because the CRD was another one: learns the newest.
+    ///
+    /// # Errors
+    /// Where the resource is no longer what the request was prepared for.
+    pub async fn refresh(
+        &self,
+        registry: &Registry,
+        caches: &Caches,
+        resource: &Resource,
+    ) -> Result<(), Status> {
+        registry.catch_up(caches).await?;
+        if !self.is_outdated() {
+            return Ok(());
+        }
+        let kind = &resource.kind;
+        Err(Status::server_timeout(
+            &kind.group,
+            &kind.plural,
+            "write",
+            1,
+        ))
+    }
+
+    /// # Errors
+    /// 403 for a new object of a kind that is being deleted.
+    pub fn require_not_terminating(&self, resource: &Resource, name: &str) -> Result<(), Status> {
+        if !self.is_terminating {
+            return Ok(());
+        }
+        let why = "create not allowed while custom resource definition is terminating";
+        let kind = &resource.kind;
+        Err(Status::forbidden(&kind.group, &kind.plural, name, why))
+    }
+}

@@ -1,0 +1,299 @@
+//! The objects of a custom resource in a version that a webhook makes of the stored ones.
+//!
+//! They are in a cache of their own that tracks the one of the stored objects. So many objects are converted by one call, a
+//! change once for all who watch, and whoever reads finds them like those of any other kind. It is filled when somebody first
+//! asks for the version.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use api_machinery::{Reason, Status};
+use bytes::Bytes;
+use serde_json::Value;
+use structural::Version;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::registry::conversion::Converter;
+use crate::storage::cache::{CachedObject, Caches, Change, KindCache};
+use crate::storage::codec;
+use crate::storage::scope::Scope;
+use crate::storage::store::{Entry, Revision, StoreEvent};
+
+/// Objects that one call converts.
+const BATCH: usize = 500;
+/// Bytes of them, so that the response stays within its limits of bytes and values: a single object may have more.
+const BATCH_BYTES: usize = 512 << 10;
+/// How long to wait before a webhook is asked again that failed, unless somebody waits for it.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// See the module's documentation.
+pub(crate) struct View {
+    /// The objects in this version.
+    pub cache: Arc<KindCache>,
+    /// The objects as they are stored.
+    pub source: Arc<KindCache>,
+    version: Arc<Version>,
+    stored: Arc<Version>,
+    converter: Arc<Converter>,
+    /// At least up to here the cache is exact.
+    revision: Arc<AtomicU64>,
+    progress: watch::Sender<Progress>,
+    is_started: AtomicBool,
+    /// Somebody waits.
+    asked: Notify,
+    ended: CancellationToken,
+}
+
+/// How far the cache is.
+#[derive(Default)]
+struct Progress {
+    /// The newest change of a stored object that is in it; none before it is filled.
+    changed: Option<Revision>,
+    failures: u64,
+}
+
+impl View {
+    pub fn new(
+        source: Arc<KindCache>,
+        version: Arc<Version>,
+        stored: Arc<Version>,
+        converter: Arc<Converter>,
+    ) -> Self {
+        let revision = Arc::new(AtomicU64::new(0));
+        let cache = KindCache::new(source.prefix.clone(), None, revision.clone(), 0);
+        Self {
+            cache: Arc::new(cache),
+            source,
+            version,
+            stored,
+            converter,
+            revision,
+            progress: watch::Sender::default(),
+            is_started: AtomicBool::new(false),
+            asked: Notify::new(),
+            ended: CancellationToken::new(),
+        }
+    }
+
+    /// Another state of the CRD counts now.
+    pub fn end(&self) {
+        self.ended.cancel();
+        self.cache.end_watches();
+    }
+
+    /// Waits until the cache has what the caches of stored objects have.
+    ///
+    /// # Errors
+    /// 500 where the webhook did not convert what is missing. Its message is not passed on: it may be about an object that the
+    /// caller may not read.
+    pub async fn wait_until_fresh(self: &Arc<Self>, caches: &Caches) -> Result<(), Status> {
+        if !self.is_started.swap(true, Ordering::AcqRel) {
+            tokio::spawn(self.clone().watch_source());
+        }
+        // In this order: the stored objects are at least at that revision.
+        let revision = caches.revision();
+        let wanted = self.source.changed();
+        let mut progress = self.progress.subscribe();
+        let failures = progress.borrow().failures;
+        self.asked.notify_one();
+        let arrives = progress.wait_for(|p| p.changed >= Some(wanted) || p.failures > failures);
+        let outcome = tokio::select! {
+            () = self.ended.cancelled() => None,
+            outcome = arrives => outcome.ok(),
+        };
+        match outcome {
+            Some(progress) if progress.changed >= Some(wanted) => {}
+            Some(_) => return Err(self.failed()),
+            None => return Err(outdated()),
+        }
+        self.revision.fetch_max(revision, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn failed(&self) -> Status {
+        let (version, kind) = (&self.version.api_version, &self.version.kind);
+        let message = format!(
+            "conversion webhook for {version}, Kind={kind} failed for at least one object; a list in all namespaces shows the cause"
+        );
+        Status::new(500, Reason::Unknown, message)
+    }
+
+    /// The revision that the cache is exact at.
+    pub fn revision(&self, caches: &Caches) -> Revision {
+        let revision = caches.revision();
+        let wanted = self.source.changed();
+        if self.progress.borrow().changed >= Some(wanted) {
+            self.revision.fetch_max(revision, Ordering::AcqRel);
+        }
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// An object of this version as it is stored.
+    ///
+    /// # Errors
+    /// Those of the webhook.
+    pub async fn to_stored(&self, object: &Value) -> Result<Value, Status> {
+        let mut converted = self
+            .converter
+            .convert(vec![object.clone()], &self.stored)
+            .await?;
+        let mut object = converted.pop().unwrap_or_default();
+        self.stored.schema.restore(&mut object);
+        Ok(object)
+    }
+
+    /// An object as it is stored, in this version.
+    ///
+    /// # Errors
+    /// Those of the webhook.
+    pub async fn to_version(&self, object: Value) -> Result<Value, Status> {
+        let mut objects = self.to_served(vec![object]).await?;
+        Ok(objects.pop().unwrap_or_default())
+    }
+
+    async fn to_served(&self, objects: Vec<Value>) -> Result<Vec<Value>, Status> {
+        let mut objects = self.converter.convert(objects, &self.version).await?;
+        for object in &mut objects {
+            self.version.schema.fit(object);
+        }
+        Ok(objects)
+    }
+
+    /// The same for objects with their revisions.
+    ///
+    /// # Errors
+    /// Those of the webhook.
+    pub async fn present(
+        &self,
+        objects: &[Arc<CachedObject>],
+    ) -> Result<Vec<Arc<CachedObject>>, Status> {
+        let entries = self.entries(objects).await?;
+        let pairs = objects.iter().zip(&entries);
+        let present = pairs.filter_map(|(o, entry)| CachedObject::new(o.key.clone(), entry));
+        Ok(present.map(Arc::new).collect())
+    }
+
+    async fn entries(&self, objects: &[Arc<CachedObject>]) -> Result<Vec<Entry>, Status> {
+        let mut entries = Vec::with_capacity(objects.len());
+        let mut rest = objects;
+        while !rest.is_empty() {
+            let (batch, others) = rest.split_at(first_batch(rest));
+            rest = others;
+            let values = batch.iter().map(|object| object.parse()).collect();
+            let values = self.to_served(values).await?;
+            let pairs = batch.iter().zip(values);
+            entries.extend(pairs.map(|(object, value)| object.rewritten(value)));
+        }
+        Ok(entries)
+    }
+
+    async fn watch_source(self: Arc<Self>) {
+        let everything = || {
+            let scope = Arc::new(Scope::everything());
+            self.source.watch_from_now(scope, true)
+        };
+        let watch_source = async {
+            let mut watch = everything();
+            loop {
+                let changes = std::iter::from_fn(|| watch.next_change()).collect();
+                if !self.take(changes).await || !poll_fn(|cx| watch.poll_more(cx)).await {
+                    watch = everything();
+                }
+            }
+        };
+        tokio::select! {
+            () = self.ended.cancelled() => {}
+            () = watch_source => {}
+        }
+    }
+
+    /// Brings changes into the cache; whether they were still of use.
+    async fn take(&self, changes: Vec<Change>) -> bool {
+        let (mut existing, mut events) = (Vec::new(), Vec::new());
+        for change in changes {
+            match change {
+                Change::Exists(object) => existing.push(object),
+                Change::Complete(revision) => {
+                    let Some(entries) = self.patiently(&existing).await else {
+                        return false;
+                    };
+                    let pairs = existing.drain(..).zip(&entries);
+                    let objects = pairs.filter_map(|(o, e)| CachedObject::new(o.key.clone(), e));
+                    let objects = objects.map(|o| (o.key.clone(), Arc::new(o)));
+                    self.cache.reset(BTreeMap::from_iter(objects), revision);
+                    self.arrived(revision);
+                }
+                Change::Event(event, _) => events.push(event),
+            }
+        }
+        let Some(last) = events.last() else {
+            return true;
+        };
+        let revision = last.revision;
+        let objects: Vec<_> = events.iter().filter_map(|e| e.current.clone()).collect();
+        let Some(entries) = self.patiently(&objects).await else {
+            return false;
+        };
+        let mut entries = entries.into_iter();
+        let changes = events.iter().map(|event| StoreEvent {
+            key: format!("{}{}", self.source.prefix, event.key()).into(),
+            revision: event.revision,
+            current: event.current.as_ref().and_then(|_| entries.next()),
+            previous: None,
+        });
+        self.cache.apply(&changes.collect::<Vec<_>>());
+        self.arrived(revision);
+        true
+    }
+
+    fn arrived(&self, revision: Revision) {
+        self.progress
+            .send_modify(|progress| progress.changed = Some(revision));
+    }
+
+    /// Converts objects, however long the webhook fails: those who wait are notified of each failure. None if one of them was changed
+    /// meanwhile, perhaps because it could not be converted.
+    async fn patiently(&self, objects: &[Arc<CachedObject>]) -> Option<Vec<Entry>> {
+        let is_newest = |object: &Arc<CachedObject>| {
+            let newest = self.source.get(&object.key);
+            newest.is_some_and(|newest| newest.revision == object.revision)
+        };
+        loop {
+            if let Ok(entries) = self.entries(objects).await {
+                return Some(entries);
+            }
+            self.progress.send_modify(|progress| progress.failures += 1);
+            let _ = tokio::time::timeout(RETRY_AFTER, self.asked.notified()).await;
+            if !objects.iter().all(is_newest) {
+                return None;
+            }
+        }
+    }
+
+    /// The bytes of a stored object as clients of this version get them.
+    ///
+    /// # Errors
+    /// Those of the webhook.
+    pub async fn shown(&self, stored: &[u8]) -> Result<Bytes, Status> {
+        let object = codec::decode(stored)?;
+        codec::encode(&self.to_version(object).await?)
+    }
+}
+
+/// How many of the first objects one call converts.
+fn first_batch(objects: &[Arc<CachedObject>]) -> usize {
+    let mut bytes = 0;
+    let fits = |object: &&Arc<CachedObject>| {
+        bytes += object.json.len();
+        bytes <= BATCH_BYTES
+    };
+    objects.iter().take(BATCH).take_while(fits).count().max(1)
+}
+
+fn outdated() -> Status {
+    Status::timeout("the resource's CRD has changed", 1)
+}

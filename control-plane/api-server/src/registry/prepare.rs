@@ -1,0 +1,314 @@
+//! Makes an object from a client fit to be stored: metadata that is the server's own, status, generation, validation.
+//!
+//! Objects are in the stored version here. What is particular to a kind is asked of its rules.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/rest`.
+
+use api_machinery::{
+    FieldError, FieldErrors, FieldPath, NameOf, ObjectExt, ObjectMutExt, Status, Timestamp,
+    dns_label_errors, dns_subdomain_errors, format_time, path_segment_errors,
+    validate_known_finalizers, validate_meta_create, validate_meta_update,
+};
+use serde_json::Value;
+use validation::{NameFormat, SubresourceUpdate, canonical_ip_error, copy_field, with_fields};
+
+use crate::registry::Resource;
+
+/// Metadata that a client does not decide.
+const SYSTEM_FIELDS: [&str; 5] = [
+    "uid",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "generation",
+];
+
+/// Gives the object the request's namespace.
+///
+/// # Errors
+/// 400 where it names another.
+pub(crate) fn ensure_namespace(
+    resource: &Resource,
+    namespace: &str,
+    object: &mut Value,
+) -> Result<(), Status> {
+    if !resource.kind.namespaced {
+        object.remove_field(&["metadata", "namespace"]);
+        return Ok(());
+    }
+    match object.namespace() {
+        own if own == namespace => Ok(()),
+        "" => {
+            object.set(&["metadata", "namespace"], namespace);
+            Ok(())
+        }
+        _ => Err(Status::bad_request(
+            "the namespace of the provided object does not match the namespace sent on the request",
+        )),
+    }
+}
+
+/// Prepares and checks a new object; its name is there already.
+///
+/// # Errors
+/// 422 with every field that is wrong.
+pub(crate) fn create(
+    resource: &Resource,
+    object: &mut Value,
+    uid: String,
+) -> Result<Vec<String>, Status> {
+    if let Some(crd_state) = &resource.crd_state {
+        crd_state.require_not_terminating(resource, object.name())?;
+    }
+    for field in SYSTEM_FIELDS {
+        object.remove_field(&["metadata", field]);
+    }
+    object.set(&["metadata", "uid"], uid);
+    object.set(
+        &["metadata", "creationTimestamp"],
+        format_time(Timestamp::now()),
+    );
+    if resource.kind.generation
+        && resource.strategy_options.generation != validation::GenerationPolicy::FromFirstChange
+    {
+        object.set(&["metadata", "generation"], 1);
+    }
+    if resource.kind.has_status() && !resource.strategy_options.created_with_status {
+        object.remove_field(&["status"]);
+        if let Some(status) = resource.unset("status") {
+            object.set(&["status"], status);
+        }
+    }
+    resource.strategy().prepare_create(object);
+    let format = resource.strategy_options.names;
+    let mut errors = validate_meta_create(object, resource.kind.namespaced, |name| {
+        match (format, name) {
+            (NameFormat::LongName, NameOf::Base(_)) => Vec::new(),
+            _ => name_errors(format, &name.checked()),
+        }
+    });
+    if has_known_finalizers(resource) {
+        validate_known_finalizers(object, None, &mut errors);
+    }
+    resource.strategy().validate_create(object, &mut errors);
+    invalid(resource, object, errors)?;
+    Ok(resource.strategy().warnings(object, None))
+}
+
+/// Prepares and checks a changed object. `resourceVersion` is there in both.
+///
+/// # Errors
+/// 422 with every field that is wrong.
+pub(crate) fn update(
+    resource: &Resource,
+    object: &mut Value,
+    old: &Value,
+) -> Result<Vec<String>, Status> {
+    copy_field(object, old, &["metadata", "generation"]);
+    if resource.kind.has_status() {
+        copy_field(object, old, &["status"]);
+    }
+    resource.strategy().prepare_update(object, old);
+    count_change(resource, object, old);
+    keep_system_fields(object, old);
+    let checks = || validation::metadata_checks(&resource.kind.plural);
+    let mut errors = metadata_errors(resource, object, old, checks);
+    let mut warnings = resource.strategy().ratchet_update(object, old, &mut errors);
+    invalid(resource, object, errors)?;
+    warnings.extend(resource.strategy().warnings(object, Some(old)));
+    Ok(warnings)
+}
+
+/// Prepares and checks an update through `/status`: only status and metadata change, and of some kinds not even that.
+///
+/// # Errors
+/// 422 with every field that is wrong.
+pub(crate) fn update_status(
+    resource: &Resource,
+    object: &mut Value,
+    old: &Value,
+) -> Result<Vec<String>, Status> {
+    *object = with_fields(
+        object,
+        old,
+        &[&["status"]],
+        resource.strategy_options.status_keeps,
+    );
+    copy_field(object, old, &["metadata", "generation"]);
+    let rules = resource.strategy();
+    rules.prepare_status_update(object, old, Timestamp::now());
+    keep_system_fields(object, old);
+    // The kind's own rules look at metadata once here.
+    let mut errors = metadata_errors(resource, object, old, || 3);
+    let mut warnings = rules.ratchet_status_update(object, old, &mut errors);
+    invalid(resource, object, errors)?;
+    warnings.extend(rules.status_warnings(object));
+    Ok(warnings)
+}
+
+/// Prepares and checks an update through a subresource that changes a part of the object.
+///
+/// # Errors
+/// 422 with every field that is wrong.
+pub(crate) fn update_part(
+    resource: &Resource,
+    part: &SubresourceUpdate,
+    object: &mut Value,
+    old: &Value,
+) -> Result<Vec<String>, Status> {
+    let mut errors = FieldErrors::new();
+    *object = part.of(object, old, &mut errors);
+    copy_field(object, old, &["metadata", "generation"]);
+    part.strategy.prepare(object, old, Timestamp::now());
+    count_change(resource, object, old);
+    keep_system_fields(object, old);
+    errors.extend(validate_meta_update(object, old).iter().cloned());
+    part.strategy.validate(object, old, &mut errors);
+    invalid(resource, object, errors)?;
+    Ok(Vec::new())
+}
+
+/// The generation counts changes of what is desired, or what else the kind counts.
+fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
+    use validation::GenerationPolicy;
+
+    let counts = match resource.strategy_options.generation {
+        GenerationPolicy::Nothing => false,
+        GenerationPolicy::DesiredAndLabels => {
+            let labels = |object: &Value| object.map(&["metadata", "labels"]).cloned();
+            labels(object) != labels(old) || differs(resource, object, old)
+        }
+        GenerationPolicy::Desired | GenerationPolicy::FromFirstChange => {
+            differs(resource, object, old)
+        }
+    };
+    if resource.kind.generation && counts {
+        object.set(&["metadata", "generation"], old.generation() + 1);
+    }
+}
+
+fn keep_system_fields(object: &mut Value, old: &Value) {
+    if object.uid().is_empty() {
+        copy_field(object, old, &["metadata", "uid"]);
+    }
+    copy_field(object, old, &["metadata", "creationTimestamp"]);
+    if old.is_being_deleted() {
+        copy_field(object, old, &["metadata", "deletionTimestamp"]);
+        if object
+            .number(&["metadata", "deletionGracePeriodSeconds"])
+            .is_none()
+        {
+            copy_field(object, old, &["metadata", "deletionGracePeriodSeconds"]);
+        }
+    } else {
+        object.remove_field(&["metadata", "deletionTimestamp"]);
+        object.remove_field(&["metadata", "deletionGracePeriodSeconds"]);
+    }
+}
+
+/// Whether more than metadata differs, and status where that is written apart from the rest.
+fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
+    let (Some(new), Some(old)) = (object.as_object(), old.as_object()) else {
+        return true;
+    };
+    let own = |key: &&String| match key.as_str() {
+        "metadata" | "kind" | "apiVersion" => false,
+        "status" => !resource.kind.has_status(),
+        _ => true,
+    };
+    let keys = new.keys().chain(old.keys()).filter(own);
+    keys.into_iter().any(|key| new.get(key) != old.get(key))
+}
+
+/// What is wrong with changed metadata, as often as upstream says it: once for each of its `checks`.
+fn metadata_errors(
+    resource: &Resource,
+    object: &Value,
+    old: &Value,
+    checks: impl Fn() -> usize,
+) -> FieldErrors {
+    let mut errors = validate_meta_update(object, old);
+    if has_known_finalizers(resource) {
+        validate_known_finalizers(object, Some(old), &mut errors);
+    }
+    if !errors.is_empty() && !resource.kind.is_custom() {
+        let once = errors.clone();
+        for _ in 1..checks() {
+            errors.extend(once.iter().cloned());
+        }
+    }
+    errors
+}
+
+/// Whether finalizers without a domain must be Kubernetes' own ones. Kinds that extend the API let others name them.
+fn has_known_finalizers(resource: &Resource) -> bool {
+    const EXTENDING: [&str; 3] = [
+        "admissionregistration.k8s.io",
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+    ];
+    !resource.kind.is_custom() && !EXTENDING.contains(&&*resource.kind.storage_group)
+}
+
+/// The sentences about a name in a kind's format.
+pub(crate) fn name_errors(format: NameFormat, name: &str) -> Vec<String> {
+    match format {
+        NameFormat::DnsSubdomain => dns_subdomain_errors(name),
+        NameFormat::LongName => dns_subdomain_errors(name)
+            .into_iter()
+            .map(|sentence| sentence.replace("253 characters", "253 bytes"))
+            .collect(),
+        NameFormat::DnsLabel => dns_label_errors(name),
+        NameFormat::PathSegment => path_segment_errors(name),
+        NameFormat::IpAddress => canonical_ip_error(name).into_iter().collect(),
+    }
+}
+
+/// # Errors
+/// 422 if there are errors.
+pub(crate) fn invalid(
+    resource: &Resource,
+    object: &Value,
+    errors: FieldErrors,
+) -> Result<(), Status> {
+    if errors.is_empty() {
+        return Ok(());
+    }
+    // Clients may give a custom resource another kind, which is one of the errors.
+    let kind = match resource.kind.is_custom() {
+        true => object.kind(),
+        false => &resource.kind.kind,
+    };
+    Err(Status::invalid(
+        &resource.kind.storage_group,
+        kind,
+        object.name(),
+        &errors,
+    ))
+}
+
+/// # Errors
+/// 400 where the object's name is not the URL's.
+pub(crate) fn check_name(object: &Value, name: &str) -> Result<(), Status> {
+    match object.name() {
+        own if own == name => Ok(()),
+        "" => Err(Status::bad_request(format!(
+            "the name of the object ({name} based on URL) was undeterminable: name must be provided"
+        ))),
+        own => Err(Status::bad_request(format!(
+            "the name of the object ({own}) does not match the name on the URL ({name})"
+        ))),
+    }
+}
+
+/// # Errors
+/// 422, as for an update without resourceVersion.
+pub(crate) fn missing_resource_version(resource: &Resource, name: &str) -> Status {
+    let path = FieldPath::root("metadata");
+    let error = FieldError::invalid(
+        &path.child("resourceVersion"),
+        0,
+        "must be specified for an update",
+    );
+    Status::invalid(&resource.kind.group, &resource.kind.plural, name, &[error])
+}

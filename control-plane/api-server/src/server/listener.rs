@@ -1,0 +1,244 @@
+//! The network's side: TLS, HTTP/1.1 and HTTP/2, one task per connection.
+//!
+//! What arrives broken is dropped with its connection; a client that does not read, or does not finish its handshake or
+//! its head, is cut off.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/secure_serving.go`.
+
+mod renewal;
+mod stalled;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use auth::PeerCertificates;
+use futures::FutureExt;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::endpoints::body::{IncomingBody, RequestBody, ResponseBody};
+use crate::endpoints::{Request, compression};
+use crate::handlers::Core;
+use stalled::CutOffStalled;
+
+/// Connections that are open at once.
+const CONNECTIONS_LIMIT: usize = 20_000;
+/// Files of this process that connections leave to the store, the nodes and the logs; a quarter where there are few.
+const FILES_IN_RESERVE: u64 = 256;
+/// How long to wait after API server failed to accept a connection.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+/// How often the log reports that none can be accepted.
+const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a TLS handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the head of a request may take.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A request's headers, URL included, have at most this many bytes over HTTP/2: label selectors may be long.
+const HEADER_BYTES: u32 = 256 << 10;
+/// Requests that one HTTP/2 connection runs at once, as in Kubernetes: its clients open further connections by themselves.
+const STREAMS_PER_CONNECTION: u32 = 100;
+/// How long a connection is kept that answers no HTTP/2 ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+/// Bytes that wait for one HTTP/2 stream's reader at most.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// Bytes of small responses that leave an HTTP/2 connection in one write.
+const HELD_BYTES: usize = 48 << 10;
+/// Bytes that wait for the reader of an HTTP/1 connection at most, and a request's headers there.
+const CONNECTION_BUFFER_BYTES: usize = 256 << 10;
+
+/// Serves connections until `stop`; running ones are then shut down gracefully.
+pub(crate) async fn serve(
+    listener: Arc<TcpListener>,
+    tls: Option<Arc<rustls::ServerConfig>>,
+    core: Arc<Core>,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+) {
+    let acceptor = tls.map(TlsAcceptor::from);
+    let slots = Arc::new(Semaphore::new(connections_limit()));
+    let mut warned: Option<Instant> = None;
+    loop {
+        let slot = tokio::select! {
+            () = stop.cancelled() => return,
+            slot = slots.clone().acquire_owned() => slot,
+        };
+        let Ok(slot) = slot else { return };
+        let accepted = tokio::select! {
+            () = stop.cancelled() => return,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, remote) = match accepted {
+            Ok((stream, address)) => (stream, address.ip()),
+            Err(error) => {
+                // Others took the files that were left: some will close.
+                if warned.is_none_or(|at| at.elapsed() > ACCEPT_WARNING_INTERVAL) {
+                    warned = Some(Instant::now());
+                    tracing::warn!(%error, "API server failed to accept a connection");
+                }
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+        let lasting = ConnectionGuard::new(slot);
+        let (acceptor, core, stop) = (acceptor.clone(), core.clone(), stop.clone());
+        tasks.spawn(connection(stream, remote, lasting, acceptor, core, stop));
+    }
+}
+
+/// As many connections as the system's limit of open files allows.
+fn connections_limit() -> usize {
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    files.map_or(CONNECTIONS_LIMIT, |files| {
+        let left = files.saturating_sub(FILES_IN_RESERVE.min(files / 4));
+        usize::try_from(left).map_or(CONNECTIONS_LIMIT, |left| left.min(CONNECTIONS_LIMIT))
+    })
+}
+
+async fn connection(
+    stream: TcpStream,
+    remote: IpAddr,
+    lasting: ConnectionGuard,
+    acceptor: Option<TlsAcceptor>,
+    core: Arc<Core>,
+    stop: CancellationToken,
+) {
+    // Responses are small and written at once; waiting for more would only delay them.
+    let _ = stream.set_nodelay(true);
+    let stream = CutOffStalled::new(stream, lasting.clone());
+    let caller = |peer| Caller {
+        peer,
+        remote,
+        lasting,
+    };
+    let Some(acceptor) = acceptor else {
+        return http(stream, caller(None), core, stop).await;
+    };
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(tls)) => {
+            let chain = tls.get_ref().1.peer_certificates();
+            let peer =
+                chain.map(|c| PeerCertificates(c.iter().map(|c| c.clone().into_owned()).collect()));
+            if tls.get_ref().1.alpn_protocol() != Some(b"h2") {
+                // It has one response at a time, and an upgrade hands it to another task.
+                return http(tls, caller(peer), core, stop).await;
+            }
+            let (corked, cork) = cork::cork(tls, HELD_BYTES);
+            if let Err(error) = cork
+                .around(Box::pin(http(corked, caller(peer), core, stop)))
+                .await
+            {
+                tracing::debug!(%error, "connection ended");
+            }
+        }
+        Ok(Err(error)) => tracing::debug!(%error, "TLS handshake error"),
+        Err(_) => tracing::debug!("TLS handshake timeout"),
+    }
+}
+
+/// Whom a connection is with.
+#[derive(Clone)]
+struct Caller {
+    peer: Option<PeerCertificates>,
+    remote: IpAddr,
+    lasting: ConnectionGuard,
+}
+
+async fn http<S>(stream: S, caller: Caller, core: Arc<Core>, stop: CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let renewed = renewal::reconnect_at(caller.peer.as_ref(), SystemTime::now());
+    let ending = async move {
+        tokio::select! { () = stop.cancelled() => {}, () = renewal::wait(renewed) => {} }
+    };
+    let service = service_fn(move |request| {
+        // Boxed: it has kilobytes, and is moved several times on the way into its task.
+        Box::pin(respond(core.clone(), caller.clone(), request)).map(Ok::<_, Infallible>)
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .max_buf_size(CONNECTION_BUFFER_BYTES)
+        .header_read_timeout(HEADER_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .max_header_list_size(HEADER_BYTES)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .initial_stream_window_size(256 << 10)
+        .initial_connection_window_size(4 << 20);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    let outcome = tokio::select! {
+        outcome = connection.as_mut() => outcome,
+        () = ending => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = outcome {
+        tracing::debug!(%error, "connection ended");
+    }
+}
+
+async fn respond(
+    core: Arc<Core>,
+    caller: Caller,
+    mut request: http::Request<Incoming>,
+) -> http::Response<ResponseBody> {
+    let upgrade = request
+        .headers()
+        .contains_key(http::header::UPGRADE)
+        .then(|| hyper::upgrade::on(&mut request));
+    let is_head = request.method() == http::Method::HEAD;
+    let (parts, body) = request.into_parts();
+    let is_held_back = parts.headers.contains_key(http::header::EXPECT);
+    let accepts_gzip = compression::is_accepted(&parts.headers);
+    let request = Request {
+        method: parts.method,
+        path: parts.uri.path().to_owned(),
+        query: parts.uri.query().unwrap_or_default().to_owned(),
+        headers: parts.headers,
+        body: RequestBody::Incoming(IncomingBody::new(body, is_held_back)),
+        peer: caller.peer,
+        remote: Some(caller.remote),
+        connection: Some(caller.lasting),
+        user: None,
+        fence: None,
+        upgrade,
+    };
+    let mut response = core.respond(request).await;
+    if accepts_gzip {
+        compression::compress(&mut response);
+    }
+    response.body = match response.body {
+        _ if is_head => ResponseBody::default(),
+        ResponseBody::Pieces(pieces) => {
+            ResponseBody::Stream(core.heavy.stream(futures::stream::iter(pieces)))
+        }
+        ResponseBody::List(list) => {
+            list.end_when_unread();
+            ResponseBody::List(list)
+        }
+        other => other,
+    };
+    let mut outgoing = http::Response::new(response.body);
+    *outgoing.status_mut() = response.status;
+    *outgoing.headers_mut() = response.headers;
+    outgoing
+}

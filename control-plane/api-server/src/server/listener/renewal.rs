@@ -1,0 +1,68 @@
+//! When a client's connection should be reopened: shortly before its certificate ends, when its holder has the next one.
+//! Without this a client that never loses its connection would show an expired certificate for ever.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use auth::PeerCertificates;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// Share of a certificate's life after which its holder has renewed it: kubelets do at 70 to 90 percent.
+const RENEWED_AFTER_PERCENT: u64 = 95;
+/// A longer life counts as this: the masters' own certificates are backdated by decades.
+const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;
+/// How often the clock is read: it may be stepped. Also how long a connection with an expired certificate lasts.
+const POLL: Duration = Duration::from_secs(5);
+
+/// When the holder has the next certificate, or if that has passed, when this one expires. None without a certificate.
+pub(super) fn reconnect_at(peer: Option<&PeerCertificates>, now: SystemTime) -> Option<SystemTime> {
+    let (_, leaf) = X509Certificate::from_der(peer?.0.first()?).ok()?;
+    let start = u64::try_from(leaf.validity().not_before.timestamp()).unwrap_or(0);
+    let end = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
+    let life = end.saturating_sub(start).min(LONGEST_LIFE_SECONDS);
+    let end = UNIX_EPOCH + Duration::from_secs(end);
+    let renewed = end - Duration::from_secs(life * (100 - RENEWED_AFTER_PERCENT) / 100);
+    Some(if now < renewed { renewed } else { end })
+}
+
+/// Waits until the wall clock shows that time; without one, for ever.
+pub(super) async fn wait(time: Option<SystemTime>) {
+    let Some(time) = time else {
+        return std::future::pending().await;
+    };
+    loop {
+        let left = time.duration_since(SystemTime::now());
+        tokio::time::sleep(left.map_or(POLL, |left| left.min(POLL))).await;
+        if SystemTime::now() >= time {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, KeyPair};
+
+    #[test]
+    fn a_connection_lasts_nearly_as_long_as_its_certificate() {
+        let mut params = CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(2026, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2026, 4, 11);
+        let key = KeyPair::generate().expect("key");
+        let leaf = params.self_signed(&key).expect("certificate").der().clone();
+        let peer = PeerCertificates([leaf].into());
+        let start = UNIX_EPOCH + Duration::from_secs(1_767_225_600);
+        let day = Duration::from_secs(86_400);
+        let at = |now| reconnect_at(Some(&peer), now);
+        assert_eq!(at(start), Some(start + day * 95));
+        assert_eq!(at(start + day * 90), Some(start + day * 95));
+        assert_eq!(at(start + day * 96), Some(start + day * 100));
+        assert_eq!(at(start + day * 900), Some(start + day * 100));
+        assert_eq!(reconnect_at(None, start), None);
+
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+        let leaf = params.self_signed(&key).expect("certificate").der().clone();
+        let backdated = reconnect_at(Some(&PeerCertificates([leaf].into())), start);
+        assert_eq!(backdated, Some(start + day * 100 - day * 365 / 20));
+    }
+}

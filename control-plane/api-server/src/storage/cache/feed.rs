@@ -1,0 +1,394 @@
+//! Feeds all caches from one watch on the store, and reports their revision.
+//!
+//! At the start the state of a little while ago is loaded and the changes since are replayed, so that watches of clients
+//! survive a restart of the server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use api_machinery::{KindTable, STORAGE_ROOT};
+use bytes::Bytes;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::CachedObject;
+use super::KindCache;
+use crate::storage::scope::ReadRevision;
+use crate::storage::store::{Entry, KeyRange, Revision, Store, StoreError, StoreEvent};
+
+/// Revisions before the newest that are replayed at the start.
+const PREHISTORY_REVISIONS: Revision = 1000;
+/// Entries that one read of the first load fetches.
+const PAGE_ENTRIES: usize = 1000;
+/// How long the feed waits before it retries an unavailable store.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// The field by which watches of pods are sorted: every node watches its own.
+const INDEXED_FIELD: &str = "spec.nodeName";
+
+/// All watch caches.
+pub(crate) struct Caches {
+    store: Arc<dyn Store>,
+    /// By key prefix. Those of custom resources are made when their first key or reader comes.
+    kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
+    /// The prefixes of built-in kinds.
+    built_in: BTreeSet<String>,
+    /// Every change of any key after this revision was seen.
+    loaded: AtomicU64,
+    /// The same as `applied`, for readers that do not wait.
+    revision: Arc<AtomicU64>,
+    /// The oldest revision whose state is not forgotten.
+    oldest: AtomicU64,
+    applied: watch::Sender<Revision>,
+}
+
+/// The cache did not get to a revision.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FeedError {
+    #[error("the watch cache is at revision {current}, behind {wanted}")]
+    Behind { wanted: Revision, current: Revision },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// How long a read waits for the cache to reach its revision.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Caches {
+    /// Empty caches for every stored kind of the table of built-in kinds.
+    pub fn new(store: Arc<dyn Store>, table: &KindTable) -> Self {
+        let revision = Arc::new(AtomicU64::new(0));
+        let mut kinds = BTreeMap::new();
+        for kind in table.iter() {
+            let Some(prefix) = kind.storage_list_prefix(None) else {
+                continue;
+            };
+            let indexed = kind
+                .selectable_fields
+                .iter()
+                .any(|f| f.label == INDEXED_FIELD);
+            let cache = KindCache::new(
+                prefix.clone(),
+                indexed.then_some(INDEXED_FIELD),
+                revision.clone(),
+                0,
+            );
+            kinds.insert(prefix, Arc::new(cache));
+        }
+        Self {
+            store,
+            built_in: kinds.keys().cloned().collect(),
+            kinds: RwLock::new(kinds),
+            loaded: AtomicU64::new(0),
+            revision,
+            oldest: AtomicU64::new(0),
+            applied: watch::Sender::new(0),
+        }
+    }
+
+    /// The cache of the kind with this key prefix (with its slash).
+    pub fn by_prefix(&self, prefix: &str) -> Option<Arc<KindCache>> {
+        self.kinds.read().get(prefix).cloned()
+    }
+
+    /// Whether objects below a prefix would be stored among those of a built-in kind. Groups of custom resources have a dot.
+    pub fn is_reserved(&self, prefix: &str) -> bool {
+        let is_custom = custom_resource(&format!("{prefix}a")).is_some();
+        !is_custom || self.built_in.contains(prefix)
+    }
+
+    /// The cache of a prefix, made if nothing has asked for it or been stored in it yet.
+    pub fn at_prefix(&self, prefix: &str) -> Arc<KindCache> {
+        if let Some(cache) = self.by_prefix(prefix) {
+            return cache;
+        }
+        let make = || {
+            // Whatever was written below the prefix since then would have made the cache.
+            let since = self.loaded.load(Ordering::Acquire);
+            KindCache::new(prefix.to_owned(), None, self.revision.clone(), since).into()
+        };
+        let mut kinds = self.kinds.write();
+        kinds.entry(prefix.to_owned()).or_insert_with(make).clone()
+    }
+
+    pub fn all(&self) -> Vec<Arc<KindCache>> {
+        self.kinds.read().values().cloned().collect()
+    }
+
+    /// Every change up to this revision is in the caches.
+    pub fn revision(&self) -> Revision {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// Waits until the caches hold everything that was written before this call.
+    pub async fn catch_up(&self) -> Result<Revision, FeedError> {
+        let revision = self.store.read_index().await?;
+        self.wait_for(revision).await?;
+        Ok(revision)
+    }
+
+    /// Waits until the caches have reached a revision.
+    pub async fn wait_for(&self, wanted: Revision) -> Result<(), FeedError> {
+        if self.revision() >= wanted {
+            return Ok(());
+        }
+        let mut applied = self.applied.subscribe();
+        let reached =
+            tokio::time::timeout(CATCH_UP_TIMEOUT, applied.wait_for(|r| *r >= wanted)).await;
+        match reached {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(FeedError::Behind {
+                wanted,
+                current: self.revision(),
+            }),
+        }
+    }
+
+    /// Waits until the caches hold the state that is asked for.
+    pub async fn wait_until_fresh(&self, read_revision: ReadRevision) -> Result<(), FeedError> {
+        match read_revision {
+            ReadRevision::Any => Ok(()),
+            ReadRevision::Newest => self.catch_up().await.map(drop),
+            ReadRevision::NotOlderThan(revision) | ReadRevision::At(revision) => {
+                self.wait_for(revision).await
+            }
+        }
+    }
+
+    /// Forgets the states before `revision`, here and in the store.
+    pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
+        let done = self.store.compact(revision).await;
+        let oldest = match &done {
+            Ok(()) => revision,
+            // Another server was there before.
+            Err(StoreError::Compacted { compacted, .. }) => *compacted,
+            Err(_) => return done,
+        };
+        self.oldest.fetch_max(oldest, Ordering::AcqRel);
+        done
+    }
+
+    /// Whether the state at a revision can still be served.
+    pub fn remembers(&self, revision: Revision) -> bool {
+        revision >= self.oldest.load(Ordering::Acquire)
+    }
+
+    /// Loads everything and keeps it current until `stop`, or until the store is closed.
+    pub async fn run(&self, stop: CancellationToken) {
+        let mut position = None;
+        loop {
+            let outcome = tokio::select! {
+                () = stop.cancelled() => return,
+                outcome = self.watch_source(&mut position) => outcome,
+            };
+            match outcome {
+                Err(StoreError::Compacted { .. }) => position = None,
+                Err(StoreError::Closed) => return,
+                Err(error) => {
+                    tracing::warn!(%error, "watch cache lost its watch on the store; restarting it")
+                }
+                Ok(()) => {}
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(RETRY_AFTER) => {}
+            }
+        }
+    }
+
+    async fn watch_source(&self, position: &mut Option<Revision>) -> Result<(), StoreError> {
+        let mut at = match *position {
+            Some(at) => at,
+            None => self.load().await?,
+        };
+        *position = Some(at);
+        let mut changes = self
+            .store
+            .watch(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at + 1)
+            .await?;
+        loop {
+            let batch = changes.next().await?;
+            self.apply(batch.events);
+            at = at.max(batch.revision);
+            *position = Some(at);
+            self.publish(at);
+        }
+    }
+
+    fn publish(&self, revision: Revision) {
+        self.revision.store(revision, Ordering::Release);
+        self.applied.send_replace(revision);
+    }
+
+    async fn load(&self) -> Result<Revision, StoreError> {
+        let newest = self.store.read_index().await?;
+        let wanted = newest.saturating_sub(PREHISTORY_REVISIONS).max(1);
+        let (at, entries) = match self.read_all(wanted).await {
+            Err(StoreError::Compacted { compacted, .. }) => {
+                let at = compacted.clamp(wanted, newest);
+                (at, self.read_all(at).await?)
+            }
+            other => (wanted, other?),
+        };
+        self.loaded.store(at, Ordering::Release);
+        let mut loaded: BTreeMap<String, BTreeMap<Arc<str>, Arc<CachedObject>>> = BTreeMap::new();
+        for entry in &entries {
+            let Some((cache, key)) = self.owner(&entry.key) else {
+                continue;
+            };
+            if let Some(object) = CachedObject::new(key.into(), entry) {
+                let objects = match loaded.get_mut(&cache.prefix) {
+                    Some(objects) => objects,
+                    None => loaded.entry(cache.prefix.clone()).or_default(),
+                };
+                objects.insert(object.key.clone(), Arc::new(object));
+            }
+        }
+        for cache in self.all() {
+            cache.reset(loaded.remove(&cache.prefix).unwrap_or_default(), at);
+        }
+        if at >= newest {
+            self.publish(at);
+        }
+        Ok(at)
+    }
+
+    async fn read_all(&self, revision: Revision) -> Result<Vec<Entry>, StoreError> {
+        let mut range = KeyRange::prefix(STORAGE_ROOT.as_bytes());
+        let mut entries: Vec<Entry> = Vec::new();
+        loop {
+            let page = self
+                .store
+                .range(range.clone(), PAGE_ENTRIES, revision)
+                .await?;
+            entries.extend(page.entries);
+            match entries.last() {
+                Some(last) if page.more => {
+                    range.start = Bytes::from([&last.key[..], b"\0"].concat())
+                }
+                _ => return Ok(entries),
+            }
+        }
+    }
+
+    /// The cache that a key belongs to, and the rest of the key.
+    fn owner<'k>(&self, key: &'k [u8]) -> Option<(Arc<KindCache>, &'k str)> {
+        let key = std::str::from_utf8(key).ok()?;
+        let below = (Bound::Unbounded, Bound::Included(key));
+        if let Some((prefix, cache)) = self.kinds.read().range::<str, _>(below).next_back()
+            && let Some(rest) = key.strip_prefix(prefix.as_str())
+        {
+            return Some((cache.clone(), rest));
+        }
+        let (prefix, rest) = custom_resource(key)?;
+        Some((self.at_prefix(prefix), rest))
+    }
+
+    fn apply(&self, events: Vec<StoreEvent>) {
+        if let [event] = events.as_slice() {
+            if let Some((cache, _)) = self.owner(&event.key) {
+                cache.apply(&events);
+            }
+            return;
+        }
+        let mut by_kind: Vec<(Arc<KindCache>, Vec<StoreEvent>)> = Vec::new();
+        for event in events {
+            let Some((cache, _)) = self.owner(&event.key) else {
+                continue;
+            };
+            match by_kind.iter_mut().find(|(c, _)| Arc::ptr_eq(c, &cache)) {
+                Some((_, events)) => events.push(event),
+                None => by_kind.push((cache, vec![event])),
+            }
+        }
+        for (cache, events) in by_kind {
+            cache.apply(&events);
+        }
+    }
+}
+
+/// Splits the key of a custom resource, `/registry/GROUP/PLURAL/…`, behind the plural. Only their groups have a dot.
+fn custom_resource(key: &str) -> Option<(&str, &str)> {
+    let below = key.strip_prefix(STORAGE_ROOT)?.strip_prefix('/')?;
+    let (group, rest) = below.split_once('/')?;
+    let (_, rest) = rest.split_once('/')?;
+    let is_custom = group.contains('.') && !rest.is_empty();
+    is_custom.then(|| key.split_at(key.len() - rest.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::memory::MemoryStore;
+    use crate::storage::scope::Scope;
+    use crate::storage::store::{Op, Txn};
+
+    #[test]
+    fn keys_of_custom_resources_are_recognized_by_their_group() {
+        for (key, expect) in [
+            (
+                "/registry/example.com/widgets/ns/a",
+                Some(("/registry/example.com/widgets/", "ns/a")),
+            ),
+            (
+                "/registry/example.com/widgets/a",
+                Some(("/registry/example.com/widgets/", "a")),
+            ),
+            ("/registry/example.com/widgets/", None),
+            ("/registry/example.com/widgets", None),
+            ("/registry/ranges/serviceips/a", None),
+            ("/other/example.com/widgets/a", None),
+        ] {
+            assert_eq!(custom_resource(key), expect, "{key}");
+        }
+    }
+
+    async fn put(store: &MemoryStore, key: &str) -> Revision {
+        let value = r#"{"metadata":{"name":"a"}}"#.into();
+        let put = Op::Put {
+            key: key.to_owned().into(),
+            value,
+            lease: 0,
+        };
+        let txn = Txn {
+            compares: Vec::new(),
+            then: vec![put],
+            otherwise: Vec::new(),
+            fence: None,
+        };
+        store.txn(txn).await.expect("written").revision
+    }
+
+    #[tokio::test]
+    async fn objects_below_a_new_prefix_are_there_for_its_first_reader() {
+        let store = MemoryStore::default();
+        put(&store, "/registry/example.com/widgets/before").await;
+        let caches = Arc::new(Caches::new(Arc::new(store.clone()), &KindTable::builtin()));
+        let (feed, stop) = (caches.clone(), CancellationToken::new());
+        let stopped = stop.clone();
+        let running = tokio::spawn(async move { feed.run(stopped).await });
+        caches.catch_up().await.expect("filled");
+        let first = put(&store, "/registry/example.com/gadgets/ns/a").await;
+        put(&store, "/registry/example.com/gadgets/ns/b").await;
+        caches.catch_up().await.expect("current");
+        let names = |prefix: &str| {
+            let objects = caches.at_prefix(prefix).all(&Scope::everything());
+            objects
+                .iter()
+                .map(|o| o.key.to_string())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(names("/registry/example.com/widgets/"), ["before"]);
+        assert_eq!(names("/registry/example.com/gadgets/"), ["ns/a", "ns/b"]);
+        assert!(names("/registry/example.com/others/").is_empty());
+        // The history of a kind begins before its first object.
+        let gadgets = caches.at_prefix("/registry/example.com/gadgets/");
+        let scope = Arc::new(Scope::everything());
+        assert!(gadgets.watch_after(first - 1, scope).is_ok());
+        stop.cancel();
+        running.await.expect("ends");
+    }
+}

@@ -1,0 +1,368 @@
+//! All objects of one kind, in key order, with their recent changes and those who watch them.
+//!
+//! One writer (the feed), many readers. Every read returns the revision that it is the exact state of.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+
+use super::CachedObject;
+use super::event::CacheEvent;
+use super::history::History;
+use super::watch::Watch;
+use super::watcher::{Interest, Watchers};
+use crate::storage::scope::{Keys, Scope};
+use crate::storage::store::{Revision, StoreEvent};
+
+/// The objects of one kind.
+#[derive(Debug)]
+pub(crate) struct KindCache {
+    /// The key prefix of the kind, with its slash: `/registry/pods/`.
+    pub prefix: String,
+    /// A field by whose value watchers are indexed (`spec.nodeName`).
+    index: Option<&'static str>,
+    state: RwLock<State>,
+    watchers: Mutex<Watchers>,
+    /// [`KindCache::changed`], for those who ask at every request.
+    changes: Arc<AtomicU64>,
+    /// Up to where all caches hold every change; shared by all kinds.
+    revision: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+struct State {
+    objects: BTreeMap<Arc<str>, Arc<CachedObject>>,
+    history: History,
+    /// Revision of the newest change.
+    changed: Revision,
+}
+
+/// Objects that a list asked for.
+#[derive(Debug, Default)]
+pub(crate) struct Selected {
+    pub objects: Vec<Arc<CachedObject>>,
+    /// The objects are the exact state at this revision.
+    pub revision: Revision,
+    /// There are more behind the last one.
+    pub more: bool,
+    /// How many there are; none where nobody has counted those that match.
+    pub remaining: Option<usize>,
+}
+
+/// How much of a scope a list shows. The default is all.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Page {
+    /// Where it begins, in terms of [`Keys::starting_at`](crate::storage::scope::Keys::starting_at).
+    pub from: String,
+    /// Objects at most; 0 is no limit.
+    pub limit: usize,
+}
+
+impl KindCache {
+    /// An empty cache. `since` is the revision after which every change will be applied to it.
+    pub fn new(
+        prefix: String,
+        index: Option<&'static str>,
+        revision: Arc<AtomicU64>,
+        since: Revision,
+    ) -> Self {
+        let state = State {
+            objects: BTreeMap::new(),
+            history: History::new(since),
+            changed: since,
+        };
+        Self {
+            prefix,
+            index,
+            state: RwLock::new(state),
+            watchers: Mutex::default(),
+            changes: Arc::new(AtomicU64::new(since)),
+            revision,
+        }
+    }
+
+    pub fn get(&self, key: &str) -> Option<Arc<CachedObject>> {
+        self.state.read().objects.get(key).cloned()
+    }
+
+    /// Revision of the newest change of any object.
+    pub fn changed(&self) -> Revision {
+        self.state.read().changed
+    }
+
+    /// The same, kept up to date.
+    pub fn changes(&self) -> Arc<AtomicU64> {
+        self.changes.clone()
+    }
+
+    pub fn len(&self) -> usize {
+        self.state.read().objects.len()
+    }
+
+    /// Every object of a scope, as it is now.
+    pub fn all(&self, scope: &Scope) -> Vec<Arc<CachedObject>> {
+        self.select(scope, &Page::default()).objects
+    }
+
+    /// The newest state.
+    pub fn select(&self, scope: &Scope, page: &Page) -> Selected {
+        let keys = scope.keys().starting_at(&page.from);
+        let state = self.state.read();
+        let revision = self.exact(&state);
+        if scope.is_unfiltered() {
+            return page.take(state.within(&keys), revision);
+        }
+        let candidates: Vec<_> = state.within(&keys).cloned().collect();
+        drop(state);
+        page.filter(candidates, scope, revision)
+    }
+
+    /// The state at an older revision; `None` if that is no longer (or not yet) held.
+    pub fn select_at(&self, revision: Revision, scope: &Scope, page: &Page) -> Option<Selected> {
+        let keys = scope.keys().starting_at(&page.from);
+        let state = self.state.read();
+        if revision > self.exact(&state) || revision < state.history.since() {
+            return None;
+        }
+        let then = with_past(state.within(&keys), state.history.undo(revision, &keys));
+        if scope.is_unfiltered() {
+            return Some(page.take(then, revision));
+        }
+        let candidates: Vec<_> = then.cloned().collect();
+        drop(state);
+        Some(page.filter(candidates, scope, revision))
+    }
+
+    /// A watch of what changes from now on, with the objects that exist now if `initial`.
+    pub fn watch_from_now(&self, scope: Arc<Scope>, initial: bool) -> Watch {
+        let state = self.state.read();
+        let revision = self.exact(&state);
+        let mut existing: Vec<_> = match initial {
+            true => state.within(scope.keys()).cloned().collect(),
+            false => Vec::new(),
+        };
+        let watcher = self
+            .watchers
+            .lock()
+            .add(self.interest(&scope), revision, VecDeque::new());
+        drop(state);
+        if !initial {
+            return Watch::of_changes(scope, watcher);
+        }
+        if !scope.is_unfiltered() {
+            existing.retain(|object| scope.selects(object));
+        }
+        Watch::with_state(scope, watcher, existing, revision)
+    }
+
+    /// A watch of the changes after `revision`.
+    ///
+    /// # Errors
+    /// The oldest revision that can be resumed from, where the changes are no longer all held.
+    pub fn watch_after(&self, revision: Revision, scope: Arc<Scope>) -> Result<Watch, Revision> {
+        let state = self.state.read();
+        if revision < state.history.since() {
+            return Err(state.history.since());
+        }
+        let missed = state.history.after(revision);
+        let backlog = missed
+            .filter(|event| scope.keys().contain(event.key()))
+            .cloned()
+            .collect();
+        let start = self.exact(&state).max(revision);
+        let interest = self.interest(&scope);
+        let watcher = self.watchers.lock().add(interest, start, backlog);
+        Ok(Watch::of_changes(scope, watcher))
+    }
+
+    /// Replaces everything: the first load, or a new one after history was lost.
+    pub fn reset(&self, objects: BTreeMap<Arc<str>, Arc<CachedObject>>, revision: Revision) {
+        let mut state = self.state.write();
+        *state = State {
+            objects,
+            history: History::new(revision),
+            changed: revision,
+        };
+        self.changes.store(revision, Ordering::Release);
+        self.watchers.lock().close();
+    }
+
+    /// Gives objects another form, which is no change: no watcher is notified, but nobody can go back to before it either.
+    pub fn renew(&self, form: impl Fn(&CachedObject) -> Option<Arc<CachedObject>>) {
+        let objects: Vec<_> = self.state.read().objects.values().cloned().collect();
+        let renewed: Vec<_> = objects
+            .iter()
+            .filter_map(|old| Some((old, form(old)?)))
+            .collect();
+        if renewed.is_empty() {
+            return;
+        }
+        let mut state = self.state.write();
+        for (old, new) in renewed {
+            let slot = state.objects.get_mut(&old.key);
+            if let Some(slot) = slot.filter(|slot| Arc::ptr_eq(slot, old)) {
+                *slot = new;
+            }
+        }
+        let since = self.exact(&state);
+        state.history = History::new(since);
+    }
+
+    /// Ends all watches: those who read them start again, and learn what has become of the kind.
+    pub fn end_watches(&self) {
+        self.watchers.lock().close();
+    }
+
+    /// Applies changes, all of those at a revision at once, and notifies the watchers.
+    pub fn apply(&self, changes: &[StoreEvent]) {
+        let mut state = self.state.write();
+        let events: Vec<Arc<CacheEvent>> = changes
+            .iter()
+            .filter_map(|change| state.apply(change, &self.prefix))
+            .collect();
+        self.changes.store(state.changed, Ordering::Release);
+        drop(state);
+        let mut watchers = self.watchers.lock();
+        if watchers.is_empty() {
+            return;
+        }
+        for event in &events {
+            self.dispatch(&mut watchers, event);
+        }
+    }
+
+    fn dispatch(&self, watchers: &mut Watchers, event: &Arc<CacheEvent>) {
+        watchers.dispatch(event, Interest::All);
+        let key = event.key();
+        watchers.dispatch(event, Interest::Object(key.into()));
+        if let Some((namespace, _)) = key.split_once('/') {
+            watchers.dispatch(event, Interest::Namespace(namespace.into()));
+        }
+        let Some(index) = self.index else { return };
+        let value = |o: &Option<Arc<CachedObject>>| {
+            o.as_ref()
+                .and_then(|o| o.field(index).map(|v| v.as_ref().into()))
+        };
+        let (now, before): (Option<Box<str>>, Option<Box<str>>) =
+            (value(&event.current), value(&event.previous));
+        if let Some(before) = before.filter(|b| now.as_ref() != Some(b)) {
+            watchers.dispatch(event, Interest::Node(before));
+        }
+        if let Some(now) = now {
+            watchers.dispatch(event, Interest::Node(now));
+        }
+    }
+
+    /// What a watcher of a scope must hear of. Only pods are indexed by their node, though other kinds may have such a field.
+    fn interest(&self, scope: &Scope) -> Interest {
+        match scope.interest() {
+            Interest::Node(_) if self.index.is_none() => Interest::All,
+            interest => interest,
+        }
+    }
+
+    /// The revision that the locked state is exact at.
+    fn exact(&self, state: &State) -> Revision {
+        self.revision.load(Ordering::Acquire).max(state.changed)
+    }
+}
+
+impl State {
+    fn within(&self, keys: &Keys) -> impl Iterator<Item = &Arc<CachedObject>> {
+        let objects = self.objects.range::<str, _>(keys.bounds());
+        objects.map(|(_, object)| object)
+    }
+
+    fn apply(&mut self, change: &StoreEvent, prefix: &str) -> Option<Arc<CacheEvent>> {
+        let key = std::str::from_utf8(&change.key)
+            .ok()?
+            .strip_prefix(prefix)?;
+        let key: Arc<str> = key.into();
+        let current = change.current.as_ref().and_then(|entry| {
+            let object = CachedObject::new(key.clone(), entry);
+            if object.is_none() {
+                tracing::warn!(key = %String::from_utf8_lossy(&change.key), "watch cache skipped a stored value that is not a valid object");
+            }
+            object.map(Arc::new)
+        });
+        let previous = match &current {
+            Some(object) => self.objects.insert(key, object.clone()),
+            None => self.objects.remove(&key),
+        };
+        self.changed = change.revision;
+        if current.is_none() && previous.is_none() {
+            return None;
+        }
+        let event = Arc::new(CacheEvent::new(change.revision, current, previous));
+        self.history.push(event.clone());
+        Some(event)
+    }
+}
+
+impl Page {
+    /// The page of objects that are all meant: the remaining ones are counted.
+    pub fn take<'a>(
+        &self,
+        mut objects: impl Iterator<Item = &'a Arc<CachedObject>>,
+        revision: Revision,
+    ) -> Selected {
+        let taken = objects.by_ref().take(self.at_most()).cloned().collect();
+        let remaining = objects.count();
+        Selected {
+            objects: taken,
+            revision,
+            more: remaining > 0,
+            remaining: Some(remaining),
+        }
+    }
+
+    /// The page of those objects that a scope selects. Not while the cache is locked: this may take long.
+    pub fn filter(
+        &self,
+        objects: impl IntoIterator<Item = Arc<CachedObject>>,
+        scope: &Scope,
+        revision: Revision,
+    ) -> Selected {
+        let mut selected = objects.into_iter().filter(|object| scope.selects(object));
+        Selected {
+            objects: selected.by_ref().take(self.at_most()).collect(),
+            revision,
+            more: selected.next().is_some(),
+            remaining: None,
+        }
+    }
+
+    fn at_most(&self) -> usize {
+        match self.limit {
+            0 => usize::MAX,
+            limit => limit,
+        }
+    }
+}
+
+/// Objects as they were: `past` holds those that differ from now, none for those that were not there.
+fn with_past<'a>(
+    now: impl Iterator<Item = &'a Arc<CachedObject>>,
+    past: BTreeMap<&'a str, Option<&'a Arc<CachedObject>>>,
+) -> impl Iterator<Item = &'a Arc<CachedObject>> {
+    let (mut now, mut past) = (now.peekable(), past.into_iter().peekable());
+    std::iter::from_fn(move || {
+        loop {
+            let Some((key, _)) = past.peek() else {
+                return now.next();
+            };
+            if let Some(object) = now.next_if(|object| object.key.as_ref() < *key) {
+                return Some(object);
+            }
+            now.next_if(|object| object.key.as_ref() == *key);
+            if let (_, Some(object)) = past.next()? {
+                return Some(object);
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,90 @@
+//! Every way to read a part of a kind shows that part and nothing beside it.
+
+use std::collections::BTreeSet;
+use std::task::{Context, Waker};
+
+use bytes::Bytes;
+
+use super::*;
+use crate::storage::cache::Change;
+use crate::storage::store::Entry;
+
+/// Names that are prefixes of each other, and whose successors sort on either side of the slash.
+const NAMESPACES: [&str; 8] = ["a", "a-b", "a.b", "a0", "aa", "ab", "b", "default"];
+
+fn put(cache: &KindCache, namespace: &str, name: &str, revision: Revision) {
+    let key = Bytes::from(format!("/registry/secrets/{namespace}/{name}"));
+    let value = format!(r#"{{"metadata":{{"namespace":"{namespace}","name":"{name}"}}}}"#);
+    let entry = Entry {
+        key: key.clone(),
+        value: value.into(),
+        create_revision: revision,
+        mod_revision: revision,
+        lease: 0,
+    };
+    cache.apply(&[StoreEvent {
+        key,
+        revision,
+        current: Some(entry),
+        previous: None,
+    }]);
+}
+
+fn keys<'a>(objects: impl IntoIterator<Item = &'a Arc<CachedObject>>) -> BTreeSet<String> {
+    objects.into_iter().map(|o| o.key.to_string()).collect()
+}
+
+/// What a watch sends: the keys that exist, then those that changed.
+fn sent(mut watch: Watch) -> (BTreeSet<String>, BTreeSet<String>) {
+    // Ready or not: what is there is taken.
+    let _ = watch.poll_more(&mut Context::from_waker(Waker::noop()));
+    let (mut existing, mut changed) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(change) = watch.next_change() {
+        match change {
+            Change::Exists(object) => existing.insert(object.key.to_string()),
+            Change::Event(event, _) => changed.insert(event.key().to_owned()),
+            Change::Complete(_) => continue,
+        };
+    }
+    (existing, changed)
+}
+
+#[test]
+fn a_namespace_ends_where_the_next_one_begins() {
+    let cache = KindCache::new("/registry/secrets/".into(), None, Arc::default(), 0);
+    cache.reset(BTreeMap::new(), 1);
+    let mut revision = 1;
+    let mut write = |name: &str| {
+        for namespace in NAMESPACES {
+            revision += 1;
+            put(&cache, namespace, name, revision);
+        }
+        revision
+    };
+    let old = write("x");
+    write("y");
+    for namespace in NAMESPACES {
+        let scope = Arc::new(Scope::in_namespace(namespace));
+        let own = |names: &[&str]| -> BTreeSet<String> {
+            names.iter().map(|n| format!("{namespace}/{n}")).collect()
+        };
+        let (x, y, both, none) = (own(&["x"]), own(&["y"]), own(&["x", "y"]), own(&[]));
+        let page = Page::default();
+        assert_eq!(keys(&cache.all(&scope)), both, "list");
+        let then = cache.select_at(old, &scope, &page).expect("held");
+        assert_eq!(keys(&then.objects), x, "list at a revision");
+        let started = cache.watch_from_now(scope.clone(), true);
+        assert_eq!(sent(started), (both, none.clone()), "watch from now");
+        let silent = cache.watch_from_now(scope.clone(), false);
+        assert_eq!(sent(silent), (none.clone(), none.clone()));
+        let resumed = cache.watch_after(old, scope.clone()).expect("held");
+        assert_eq!(sent(resumed), (none, y.clone()), "watch after a revision");
+        let behind = Page {
+            from: "x\0".into(),
+            limit: 5,
+        };
+        let rest = cache.select(&scope, &behind);
+        assert_eq!(keys(&rest.objects), y, "next page");
+        assert_eq!((rest.more, rest.remaining), (false, Some(0)));
+    }
+}

@@ -1,0 +1,300 @@
+//! One object at one revision, as the bytes that a client gets.
+
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+
+use api_machinery::{ObjectMutExt, ProtobufObject, parse_stored, scan};
+use bytes::{BufMut, Bytes, BytesMut};
+use serde_json::Value;
+
+use super::encoded::{Encoded, Lengths};
+use super::type_meta;
+use crate::storage::store::{Entry, Revision};
+
+/// What the resourceVersion is written as.
+const MEMBER: &[u8] = b"\"resourceVersion\":\"";
+
+/// Key and value.
+type Label = (Box<str>, Box<str>);
+
+/// An object of the cache. Everything but its bytes is worked out when first asked for.
+#[derive(Debug)]
+pub(crate) struct CachedObject {
+    /// The key below the kind's prefix: `NAMESPACE/NAME`, or `NAME` for cluster-scoped kinds.
+    pub key: Arc<str>,
+    /// The object in its storage version, resourceVersion included.
+    pub json: Bytes,
+    /// Where the digits of the resourceVersion are in `json`.
+    version_at: (u32, u8),
+    /// Where the members behind `kind` and `apiVersion` begin in `json`.
+    untyped_at: u32,
+    pub revision: Revision,
+    labels: OnceLock<Box<[Label]>>,
+    value: OnceLock<Arc<Value>>,
+    protobuf: OnceLock<Box<Encoded>>,
+}
+
+impl CachedObject {
+    /// `None` if the value is not an object with metadata.
+    pub fn new(key: Arc<str>, entry: &Entry) -> Option<Self> {
+        let (json, version_at) = splice(&entry.value, entry.mod_revision)?;
+        Some(Self {
+            key,
+            untyped_at: u32::try_from(type_meta::end(&json)?).ok()?,
+            json,
+            version_at,
+            revision: entry.mod_revision,
+            labels: OnceLock::new(),
+            value: OnceLock::new(),
+            protobuf: OnceLock::new(),
+        })
+    }
+
+    /// Empty for cluster-scoped kinds.
+    pub fn namespace(&self) -> &str {
+        self.key
+            .split_once('/')
+            .map_or("", |(namespace, _)| namespace)
+    }
+
+    pub fn name(&self) -> &str {
+        self.key.split_once('/').map_or(&self.key, |(_, name)| name)
+    }
+
+    /// The object's bytes without the opening brace, `kind` and `apiVersion`.
+    pub fn untyped(&self) -> &[u8] {
+        &self.json[self.untyped_at as usize..]
+    }
+
+    /// The object's bytes with another resourceVersion: its last state as a delete event shows it.
+    pub fn json_at(&self, revision: Revision) -> Bytes {
+        if revision == self.revision {
+            return self.json.clone();
+        }
+        let (start, len) = (self.version_at.0 as usize, self.version_at.1 as usize);
+        let mut digits = itoa::Buffer::new();
+        let digits = digits.format(revision).as_bytes();
+        let mut out = BytesMut::with_capacity(self.json.len() + 8);
+        out.put_slice(&self.json[..start]);
+        out.put_slice(digits);
+        out.put_slice(&self.json[start + len..]);
+        out.freeze()
+    }
+
+    /// Key and value, sorted by key.
+    pub fn labels(&self) -> &[Label] {
+        self.labels.get_or_init(|| {
+            let raw = scan::find(&self.json, &["metadata", "labels"]).unwrap_or_default();
+            let mut labels: Vec<Label> = scan::members(raw)
+                .filter_map(|(key, value)| {
+                    Some((
+                        std::str::from_utf8(key).ok()?.into(),
+                        scan::text(value)?.into(),
+                    ))
+                })
+                .collect();
+            labels.sort();
+            labels.into()
+        })
+    }
+
+    /// The label's value.
+    pub fn label(&self, key: &str) -> Option<&str> {
+        let labels = self.labels();
+        let at = labels.binary_search_by(|(k, _)| k.as_ref().cmp(key)).ok()?;
+        Some(&labels[at].1)
+    }
+
+    /// The text of the scalar at a path (dots between names).
+    pub fn field(&self, path: &str) -> Option<Cow<'_, str>> {
+        let path: Vec<&str> = path.split('.').collect();
+        scan::text(scan::find(&self.json, &path)?)
+    }
+
+    /// The parsed object, kept and shared. For readers that come back; others parse [`CachedObject::json`] themselves.
+    pub fn value(&self) -> &Arc<Value> {
+        self.value.get_or_init(|| Arc::new(self.parse()))
+    }
+
+    /// The object in protobuf form, shared by all who read it so if the budget allows caching it. Empty for bytes that are no
+    /// JSON.
+    pub fn protobuf(&self) -> Cow<'_, ProtobufObject> {
+        let known = self.protobuf.get();
+        if let Some(kept) = known.and_then(|encoded| encoded.kept.as_ref()) {
+            return Cow::Borrowed(kept);
+        }
+        let object = self.encode();
+        self.protobuf
+            .get_or_init(|| Box::new(Encoded::new(&object)));
+        Cow::Owned(object)
+    }
+
+    fn encode(&self) -> ProtobufObject {
+        ProtobufObject::encode(&self.json).unwrap_or_default()
+    }
+
+    /// How long the protobuf form is. It is encoded for that only once.
+    pub fn protobuf_lengths(&self) -> Lengths {
+        let make = || Box::new(Encoded::new(&self.encode()));
+        self.protobuf.get_or_init(make).lengths
+    }
+
+    /// The same, if somebody has asked for the form.
+    pub fn known_protobuf_lengths(&self) -> Option<Lengths> {
+        self.protobuf.get().map(|encoded| encoded.lengths)
+    }
+
+    /// Whether the protobuf form is at hand.
+    pub fn keeps_protobuf(&self) -> bool {
+        let known = self.protobuf.get();
+        known.is_some_and(|encoded| encoded.kept.is_some())
+    }
+
+    /// What the store would hold for another form of the object at the same revision.
+    pub fn rewritten(&self, mut value: Value) -> Entry {
+        value.remove_field(&["metadata", "resourceVersion"]);
+        Entry {
+            key: Bytes::new(),
+            value: value.to_string().into(),
+            create_revision: self.revision,
+            mod_revision: self.revision,
+            lease: 0,
+        }
+    }
+
+    /// The parsed object, not kept.
+    pub fn parse(&self) -> Value {
+        parse_stored(&self.json).unwrap_or_default()
+    }
+}
+
+/// A stored value with a resourceVersion put in.
+pub(crate) fn with_resource_version(stored: &[u8], revision: Revision) -> Option<Bytes> {
+    splice(stored, revision).map(|(json, _)| json)
+}
+
+fn splice(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))> {
+    match type_meta::end(stored) {
+        Some(_) => with_version(stored, revision),
+        None => with_version(&type_meta::moved_to_front(stored), revision),
+    }
+}
+
+fn with_version(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))> {
+    let (at, has_version) = scan::metadata_start(stored)?;
+    if has_version {
+        return with_version(&without_version(stored)?, revision);
+    }
+    let mut digits = itoa::Buffer::new();
+    let digits = digits.format(revision).as_bytes();
+    let mut out = BytesMut::with_capacity(stored.len() + MEMBER.len() + digits.len() + 2);
+    out.put_slice(&stored[..at]);
+    out.put_slice(MEMBER);
+    let version_at = (u32::try_from(out.len()).ok()?, digits.len() as u8);
+    out.put_slice(digits);
+    out.put_u8(b'"');
+    if stored.get(at) != Some(&b'}') {
+        out.put_u8(b',');
+    }
+    out.put_slice(&stored[at..]);
+    Some((out.freeze(), version_at))
+}
+
+/// Others may have written a resourceVersion into the store; it means nothing there.
+fn without_version(stored: &[u8]) -> Option<Vec<u8>> {
+    let mut value = parse_stored(stored)?;
+    value
+        .get_mut("metadata")?
+        .as_object_mut()?
+        .shift_remove("resourceVersion")?;
+    serde_json::to_vec(&value).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(value: &'static str, revision: Revision) -> CachedObject {
+        let entry = Entry {
+            key: "/registry/pods/a/b".into(),
+            value: value.into(),
+            create_revision: 1,
+            mod_revision: revision,
+            lease: 0,
+        };
+        CachedObject::new("a/b".into(), &entry).expect("object")
+    }
+
+    #[test]
+    fn versions_are_spliced_and_taken_out() {
+        let stored = r#"{"kind":"Pod","metadata":{"name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#;
+        let pod = object(stored, 99);
+        assert_eq!(
+            pod.json,
+            r#"{"kind":"Pod","metadata":{"resourceVersion":"99","name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#
+        );
+        assert_eq!(
+            pod.json_at(100),
+            std::str::from_utf8(&pod.json)
+                .expect("utf-8")
+                .replace("99", "100")
+        );
+        assert_eq!((pod.label("x"), pod.label("y")), (Some("1"), None));
+        assert_eq!(pod.field("spec.n").as_deref(), Some("2"));
+    }
+
+    #[test]
+    fn the_type_is_left_out_wherever_it_was_stored() {
+        for stored in [
+            r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{}}"#,
+            r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{}}"#,
+            r#"{ "data":{"kind":"x"}, "metadata":{}, "apiVersion": "v1", "kind": "A" }"#,
+        ] {
+            let object = object(stored, 7);
+            let untyped = r#""data":{"kind":"x"},"metadata":{"resourceVersion":"7"}}"#;
+            assert_eq!(object.untyped(), untyped.as_bytes(), "{stored}");
+            assert_eq!(object.parse()["kind"], "A");
+            assert_eq!(object.parse()["apiVersion"], "v1");
+        }
+    }
+
+    #[test]
+    fn small_protobuf_forms_are_kept() {
+        for (length, is_kept) in [(10, true), (100_000, false)] {
+            let text = "x".repeat(length);
+            let stored = format!(
+                r#"{{"kind":"ConfigMap","apiVersion":"v1","metadata":{{"name":"b"}},"data":{{"k":"{text}"}}}}"#
+            );
+            let map = object(stored.leak(), 7);
+            assert_eq!(map.known_protobuf_lengths(), None);
+            let lengths = map.protobuf_lengths();
+            assert_eq!(map.keeps_protobuf(), is_kept);
+            let form = map.protobuf();
+            assert_eq!(matches!(form, Cow::Borrowed(_)), is_kept);
+            assert_eq!(
+                (form.message().len(), form.metadata().len()),
+                (lengths.whole, lengths.metadata)
+            );
+            assert!(lengths.whole > length);
+        }
+    }
+
+    #[test]
+    fn a_version_in_the_store_is_ignored() {
+        let pod = object(r#"{"metadata":{"name":"b","resourceVersion":"1"}}"#, 7);
+        assert_eq!(
+            pod.json,
+            r#"{"metadata":{"resourceVersion":"7","name":"b"}}"#
+        );
+    }
+
+    #[test]
+    fn what_is_no_object_is_refused() {
+        for value in ["", "null", "{}", r#"{"metadata":1}"#, "k8s\0abc"] {
+            assert!(
+                with_resource_version(value.as_bytes(), 1).is_none(),
+                "{value}"
+            );
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A watch as its reader sees it: what exists, then what changes, and nothing outside its scope.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use super::CachedObject;
+use super::event::{CacheEvent, EventType};
+use super::watcher::{Watcher, WatcherEvents};
+use crate::storage::scope::Scope;
+use crate::storage::store::Revision;
+
+/// A running watch. Dropping it ends it.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    scope: Arc<Scope>,
+    existing: std::vec::IntoIter<Arc<CachedObject>>,
+    /// The revision at which `existing` is all that exists; none once that was sent, or if nobody asked.
+    complete: Option<Revision>,
+    watcher: Watcher,
+    events: VecDeque<Arc<CacheEvent>>,
+}
+
+/// What a watch sends.
+#[derive(Debug)]
+pub(crate) enum Change {
+    /// An object that was there when the watch began.
+    Exists(Arc<CachedObject>),
+    /// That was all that existed at this revision.
+    Complete(Revision),
+    Event(Arc<CacheEvent>, EventType),
+}
+
+impl Watch {
+    /// With what exists at a revision to be sent first.
+    pub(super) fn with_state(
+        scope: Arc<Scope>,
+        watcher: Watcher,
+        existing: Vec<Arc<CachedObject>>,
+        revision: Revision,
+    ) -> Self {
+        Self {
+            complete: Some(revision),
+            existing: existing.into_iter(),
+            ..Self::of_changes(scope, watcher)
+        }
+    }
+
+    pub(super) fn of_changes(scope: Arc<Scope>, watcher: Watcher) -> Self {
+        Self {
+            scope,
+            existing: Vec::new().into_iter(),
+            complete: None,
+            watcher,
+            events: VecDeque::new(),
+        }
+    }
+
+    /// What is there to be sent, without waiting.
+    pub fn next_change(&mut self) -> Option<Change> {
+        if let Some(object) = self.existing.next() {
+            return Some(Change::Exists(object));
+        }
+        if let Some(revision) = self.complete.take() {
+            return Some(Change::Complete(revision));
+        }
+        while let Some(event) = self.events.pop_front() {
+            if let Some(event_type) = self.scope.change(&event) {
+                return Some(Change::Event(event, event_type));
+            }
+        }
+        None
+    }
+
+    /// Waits until there is more to be sent, once nothing is left. `false`: the watch was cut off.
+    pub fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        self.watcher.poll(cx).map(|events| match events {
+            WatcherEvents::Events(events) => {
+                self.events.extend(events);
+                true
+            }
+            WatcherEvents::Closed => false,
+        })
+    }
+}

@@ -1,0 +1,65 @@
+//! Encryption at rest: Secrets are encrypted in the store and are plaintext only in the caches.
+//!
+//! [`EncryptedStore`] stands between the API server and its store. It encrypts the values of the kinds in [`ENCRYPTED_PREFIXES`] when they
+//! are written and decrypts them when they are read; every other key passes by. The data keys are in the store themselves,
+//! encrypted under the root key, which is a file on every master: so all masters have the same data keys at the same
+//! revision, and a change of keys is one transaction. Knows nothing of requests.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/value`.
+
+mod encrypted_store;
+mod key_ring;
+mod ring_file;
+mod root;
+mod rotation;
+mod transformer;
+
+use std::path::PathBuf;
+
+use crate::storage::store::StoreError;
+
+pub(crate) use encrypted_store::EncryptedStore;
+
+/// The root key's file below `DATA_DIR/server`, mode 600, equal on all masters.
+pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
+
+/// Key prefixes whose values are encrypted, as Kubernetes recommends at the least.
+const ENCRYPTED_PREFIXES: &[&str] = &["/registry/secrets/"];
+/// Where the encrypted data keys are stored: outside what the caches read.
+const RING_KEY: &str = "/xebec/encryption-keys";
+
+/// Why encrypted values cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum EncryptionError {
+    #[error("cannot {action} {}: {source}", path.display())]
+    File {
+        action: &'static str,
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    #[error("invalid encryption key file {}: {reason}", path.display())]
+    Unusable { path: PathBuf, reason: String },
+    #[error(
+        "the store's secrets are encrypted, but their root key {} is missing: copy it from another master",
+        path.display()
+    )]
+    RootMissing { path: PathBuf },
+    #[error("the store's secrets are encrypted under another root key than {} holds: {reason}", path.display())]
+    OtherRoot { path: PathBuf, reason: String },
+    #[error("failed to read the store's encryption keys: {0}")]
+    Ring(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{0} secrets are still encrypted under an old key; nothing is lost: rotate again")]
+    NotRewritten(usize),
+}
+
+/// Whether the value of this key is to be encrypted.
+fn is_encrypted(key: &[u8]) -> bool {
+    ENCRYPTED_PREFIXES
+        .iter()
+        .any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+//! The probe behind `/readyz`: it does what a read does, so it fails when reads would.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/storagebackend/factory`.
+
+use std::time::Duration;
+
+use health::{Check, Health};
+use tokio::time::{sleep, timeout};
+
+use crate::storage::cache::Caches;
+use crate::storage::store::{Revision, Store, StoreError};
+
+pub(crate) const ETCD: &str = "etcd";
+pub(crate) const INFORMER_SYNC: &str = "informer-sync";
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// Longer than an election, which takes at most 2 s, also if it must be repeated.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(200);
+
+/// The check that fails while a master has no quorum.
+pub fn quorum_check(health: &Health) -> Check {
+    health.check(
+        ETCD,
+        "start the other masters, or fix the network to them; if most are lost for good or have new addresses, run \
+         `xebec cluster reset` on one",
+    )
+}
+
+/// Probes until it is dropped.
+pub(crate) async fn probe(store: &dyn Store, caches: &Caches, health: &Health) {
+    let etcd = quorum_check(health);
+    let synced = health.check(
+        INFORMER_SYNC,
+        "check for CPU starvation or a slow disk on this master",
+    );
+    loop {
+        let revision = quorum_read(|| store.read_index()).await;
+        etcd.record(&revision);
+        if let Ok(revision) = revision {
+            synced.record(&caches.wait_for(revision).await);
+        }
+        sleep(PERIOD).await;
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("no quorum: a majority of the masters has not confirmed a read for {QUORUM_TIMEOUT:?}")]
+struct NoQuorum;
+
+/// Errors are retried: an election causes some.
+async fn quorum_read<F>(read_index: impl Fn() -> F) -> Result<Revision, NoQuorum>
+where
+    F: Future<Output = Result<Revision, StoreError>>,
+{
+    let attempts = async move {
+        loop {
+            let attempt = read_index();
+            match attempt.await {
+                Ok(revision) => return revision,
+                Err(error) => tracing::debug!(%error, "quorum probe failed; retrying"),
+            }
+            sleep(RETRY).await;
+        }
+    };
+    let confirmed = timeout(QUORUM_TIMEOUT, attempts).await;
+    confirmed.map_err(|_| NoQuorum)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_election_passes_and_a_lost_quorum_fails_in_time() {
+        for (outage_seconds, hangs, passes) in [
+            (0, false, true),
+            (4, false, true),
+            (4, true, true),
+            (600, false, false),
+            (600, true, false),
+        ] {
+            let began = Instant::now();
+            let back = began + Duration::from_secs(outage_seconds);
+            let read = || async move {
+                if hangs {
+                    tokio::time::sleep_until(back).await;
+                }
+                let no_leader = StoreError::Unavailable("no leader".into());
+                (Instant::now() >= back).then_some(1).ok_or(no_leader)
+            };
+            assert_eq!(quorum_read(read).await.is_ok(), passes);
+            assert!(began.elapsed() + PERIOD < Duration::from_secs(10));
+        }
+    }
+}

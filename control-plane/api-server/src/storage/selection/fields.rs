@@ -1,0 +1,135 @@
+//! A field selector as one rule for each field: the field is looked up once, however many terms name it.
+
+use std::collections::BTreeSet;
+
+use api_machinery::{FieldRef, FieldSelector, Kind, Status};
+
+use crate::storage::cache::CachedObject;
+
+/// See the module's documentation. The default selects everything.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Fields(Vec<Rule>);
+
+/// All that a selector says of one field.
+#[derive(Clone, Debug)]
+struct Rule {
+    field_ref: FieldRef,
+    /// The value must be this one. Of several the first is kept, and `contradicts` set.
+    equal: Option<String>,
+    contradicts: bool,
+    /// And none of these.
+    unequal: BTreeSet<String>,
+}
+
+/// What is cheap to look up comes first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum FieldRef {
+    Name,
+    Namespace,
+    Field {
+        label: String,
+        paths: Vec<String>,
+        absent: String,
+    },
+}
+
+impl Fields {
+    /// # Errors
+    /// 400 for fields that the kind cannot be filtered by.
+    pub fn new(kind: &Kind, selector: &FieldSelector) -> Result<Self, Status> {
+        let mut rules: Vec<Rule> = Vec::new();
+        for term in selector.terms() {
+            let field_ref = FieldRef::new(kind, &term.label)?;
+            let at = match rules.iter().position(|rule| rule.field_ref == field_ref) {
+                Some(at) => at,
+                None => {
+                    rules.push(Rule::new(field_ref));
+                    rules.len() - 1
+                }
+            };
+            rules[at].add(term.equal, &term.value);
+        }
+        rules.sort_by(|a, b| a.field_ref.cmp(&b.field_ref));
+        Ok(Self(rules))
+    }
+
+    pub fn is_everything(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn match_object(&self, object: &CachedObject) -> bool {
+        self.0.iter().all(|rule| rule.matches(object))
+    }
+
+    /// The name that objects must have, if one is asked for.
+    pub fn name(&self) -> Option<&str> {
+        self.required(|field_ref| *field_ref == FieldRef::Name)
+    }
+
+    /// The value that `spec.nodeName` must have, if one is asked for.
+    pub fn node(&self) -> Option<&str> {
+        self.required(|p| matches!(p, FieldRef::Field { label, .. } if label == "spec.nodeName"))
+    }
+
+    fn required(&self, is: impl Fn(&Field) -> bool) -> Option<&str> {
+        let rule = self.0.iter().find(|rule| is(&rule.field_ref))?;
+        rule.equal.as_deref()
+    }
+}
+
+impl FieldRef {
+    fn new(kind: &Kind, label: &str) -> Result<Self, Status> {
+        let found = kind.selectable_field(label).map_err(Status::bad_request)?;
+        Ok(match found {
+            FieldRef::Name => Self::Name,
+            FieldRef::Namespace => Self::Namespace,
+            FieldRef::Field(field) => Self::Field {
+                label: field.label.to_string(),
+                paths: field.paths.iter().map(ToString::to_string).collect(),
+                absent: field.absent.to_string(),
+            },
+        })
+    }
+}
+
+impl Rule {
+    fn new(field_ref: FieldRef) -> Self {
+        Self {
+            field_ref,
+            equal: None,
+            contradicts: false,
+            unequal: BTreeSet::new(),
+        }
+    }
+
+    fn add(&mut self, equal: bool, value: &str) {
+        if !equal {
+            self.unequal.insert(value.to_owned());
+            return;
+        }
+        match &self.equal {
+            Some(other) => self.contradicts |= other != value,
+            None => self.equal = Some(value.to_owned()),
+        }
+    }
+
+    fn matches(&self, object: &CachedObject) -> bool {
+        if self.contradicts {
+            return false;
+        }
+        match &self.field_ref {
+            FieldRef::Name => self.allows(object.name()),
+            FieldRef::Namespace => self.allows(object.namespace()),
+            FieldRef::Field { paths, absent, .. } => {
+                let set = paths
+                    .iter()
+                    .find_map(|path| object.field(path).filter(|value| !value.is_empty()));
+                self.allows(set.as_deref().unwrap_or(absent))
+            }
+        }
+    }
+
+    fn allows(&self, value: &str) -> bool {
+        self.equal.as_ref().is_none_or(|wanted| wanted == value) && !self.unequal.contains(value)
+    }
+}

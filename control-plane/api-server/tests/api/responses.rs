@@ -1,0 +1,207 @@
+//! What every response promises, whatever it is about: the same content in every form and size, a rejection that arrives, and
+//! no end for others when one request meets a fault.
+
+use flate2::read::GzDecoder;
+use serde_json::Value;
+use std::io::Read;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::server::{Server, start};
+use super::{MAPS, map};
+
+/// Its content comes without a length of pieces in HTTP/1.0.
+async fn content(server: &Server, path: &str, headers: &str) -> (String, Vec<u8>) {
+    let request = format!("GET {path} HTTP/1.0\r\nhost: a\r\n{headers}\r\n");
+    let (head, mut reader) = server.http(&request).await;
+    let mut content = Vec::new();
+    reader.read_to_end(&mut content).await.expect("content");
+    assert!(head.contains(" 200 "), "{head}");
+    (head.to_lowercase(), content)
+}
+
+/// The items or rows of a list.
+fn items(head: &str, content: &[u8]) -> (Value, Vec<Value>) {
+    let text = std::str::from_utf8(content).expect("UTF-8");
+    let mut list: Value = match head.contains("application/yaml") {
+        true => serde_saphyr::from_str(text).expect("YAML"),
+        false => serde_json::from_str(text).expect("JSON"),
+    };
+    let items = ["items", "rows"].map(|field| list[field].take());
+    let items = items.into_iter().find_map(|items| match items {
+        Value::Array(items) => Some(items),
+        _ => None,
+    });
+    let mut items = items.expect("a list");
+    for row in &mut items {
+        // An object's age goes on between two responses.
+        if let Some(cells) = row.get_mut("cells").and_then(Value::as_array_mut) {
+            cells.pop();
+        }
+    }
+    (list, items)
+}
+
+#[tokio::test]
+async fn a_large_list_says_the_same_as_many_small_ones() {
+    let server = start().await;
+    for n in 0..12 {
+        let map = map(&format!("m{n:02}"), &format!("{n}: \"x\"\n").repeat(5000));
+        server.post(MAPS, &map).await.expect("create");
+    }
+    let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
+    let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+    for (accept, query) in [
+        ("application/json", "pretty=true"),
+        ("application/yaml", ""),
+        (table, "includeObject=Object"),
+        (metadata, ""),
+    ] {
+        let headers = format!("accept: {accept}\r\n");
+        let (head, whole) = content(&server, &format!("{MAPS}?{query}"), &headers).await;
+        assert!(!head.contains("content-length"), "it is not built: {head}");
+        let (list, all) = items(&head, &whole);
+        let mut singles = Vec::new();
+        for n in 0..12 {
+            let path = format!("{MAPS}?{query}&fieldSelector=metadata.name%3Dm{n:02}");
+            let (head, content) = content(&server, &path, &headers).await;
+            let (single, mut items) = items(&head, &content);
+            assert_eq!(single["kind"], list["kind"]);
+            singles.append(&mut items);
+        }
+        assert_eq!(all.len(), 12);
+        assert!(all == singles, "{accept}");
+        let headers = format!("{headers}accept-encoding: gzip\r\n");
+        let (head, packed) = content(&server, &format!("{MAPS}?{query}"), &headers).await;
+        assert!(head.contains("content-encoding: gzip"), "{head}");
+        let mut unpacked = Vec::new();
+        GzDecoder::new(packed.as_slice())
+            .read_to_end(&mut unpacked)
+            .expect("gzip");
+        assert!(items(&head, &unpacked).1 == all, "{accept}, compressed");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_sends_too_much_learns_it_and_may_go_on() {
+    let server = start().await;
+    let address = server.api.address().expect("listens");
+    for length in ["content-length: 8388608", "transfer-encoding: chunked"] {
+        let mut stream = TcpStream::connect(address).await.expect("connect");
+        let head = format!("POST {MAPS} HTTP/1.1\r\nhost: a\r\n{length}\r\n\r\n");
+        let mut body = "x".repeat(8 << 20);
+        if length.contains("chunked") {
+            body = format!("800000\r\n{body}\r\n0\r\n\r\n");
+        }
+        // All is sent before anything is read.
+        stream.write_all(head.as_bytes()).await.expect("head");
+        stream.write_all(body.as_bytes()).await.expect("body");
+        let next = "GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+        stream.write_all(next.as_bytes()).await.expect("next");
+        let mut responses = String::new();
+        stream
+            .read_to_string(&mut responses)
+            .await
+            .expect("answers");
+        assert!(
+            responses.starts_with("HTTP/1.1 413 "),
+            "{length}: {responses}"
+        );
+        let words = "Request entity too large: limit is 3145728";
+        assert!(responses.contains(words), "{responses}");
+        assert!(responses.ends_with("\r\n\r\nok"), "{responses}");
+    }
+}
+
+#[tokio::test]
+async fn a_fault_ends_no_more_than_its_request() {
+    let server = start().await;
+    let (head, mut reader) = server.http("GET /faulty HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    assert!(head.starts_with("HTTP/1.1 500 "), "{head}");
+    let next = "GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    reader.write_all(next.as_bytes()).await.expect("it is open");
+    let mut responses = String::new();
+    reader
+        .read_to_string(&mut responses)
+        .await
+        .expect("answers");
+    let words = "This request caused apiserver to panic. Look in the logs for details.";
+    assert!(responses.contains(words), "{responses}");
+    assert!(responses.ends_with("\r\n\r\nok"), "{responses}");
+}
+
+#[tokio::test]
+async fn what_can_only_be_created_has_no_table() {
+    let server = start().await;
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    let accept = "application/json;as=Table;g=meta.k8s.io;v=v1";
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nhost: a\r\naccept: {accept}\r\ncontent-length: 2\r\n\r\n{{}}"
+    );
+    let (head, _) = server.http(&request).await;
+    assert!(head.starts_with("HTTP/1.1 406 "), "{head}");
+}
+
+#[tokio::test]
+async fn only_items_of_custom_resources_state_their_type() {
+    use super::custom::{GADGETS, define, gadget, gadgets};
+
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    let created = server
+        .post(GADGETS, &gadget("a", serde_json::json!({})))
+        .await;
+    created.expect("created");
+    // The second is sent without a copy.
+    for (name, bytes) in [("a", 1), ("b", 100_000), ("c", 1)] {
+        let created = server.post(MAPS, &map(name, &"x".repeat(bytes))).await;
+        created.expect("created");
+    }
+    for headers in ["", "accept: application/yaml\r\n", "user-agent: curl/8\r\n"] {
+        for (path, name) in [(MAPS, "a"), (MAPS, "b"), (MAPS, "c"), (GADGETS, "a")] {
+            let mut expected = server.get(&format!("{path}/{name}")).await.expect("read");
+            let members = expected.as_object_mut().expect("an object");
+            members.retain(|name, _| path == GADGETS || name != "kind" && name != "apiVersion");
+            let (head, list) = content(&server, path, headers).await;
+            assert!(
+                items(&head, &list).1.contains(&expected),
+                "{path} {headers}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn json_is_indented_for_people_and_one_line_for_programs() {
+    let server = start().await;
+    for path in [
+        "/api/v1/namespaces/default",
+        "/api/v1/namespaces",
+        "/api/v1/namespaces/none",
+        "/apis",
+    ] {
+        for (agent, query, is_indented) in [
+            ("kubectl/v1.36", "", false),
+            ("kubectl/v1.36", "pretty=true", true),
+            ("curl/8.5.0", "", true),
+            ("curl/8.5.0", "pretty=false", false),
+            ("Wget/1.21", "pretty=", true),
+            ("Mozilla/5.0 (X11)", "", true),
+        ] {
+            let request = format!("GET {path}?{query} HTTP/1.0\r\nuser-agent: {agent}\r\n\r\n");
+            let mut text = String::new();
+            let read = server
+                .http(&request)
+                .await
+                .1
+                .read_to_string(&mut text)
+                .await;
+            read.expect("a body");
+            let form = (
+                text.starts_with("{\n  \""),
+                text.find('\n') == Some(text.len() - 1),
+            );
+            assert_eq!(form, (is_indented, !is_indented), "{path}?{query} {agent}");
+        }
+    }
+}
