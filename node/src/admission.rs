@@ -1,4 +1,5 @@
-//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure except for `admitter`.
+//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure except for
+//! `admitter`.
 //!
 //! The scheduler has made most of them before; a pod that names its node itself passes by the scheduler. What the node has taken it
 //! does not check again.

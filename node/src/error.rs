@@ -9,32 +9,39 @@ pub enum AgentError {
     #[error("API server address {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
     /// A certificate or key cannot be read or does not fit.
-    #[error("TLS identity: {0}")]
-    Identity(String),
+    #[error("TLS identity: {what}: {source}")]
+    Identity {
+        /// Which part of the identity.
+        what: &'static str,
+        /// Why it cannot be used.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
     /// A file or directory of the agent's own.
     #[error("{path}: {source}", path = path.display())]
     Io {
         /// What was touched.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
     /// A port cannot be bound.
     #[error(transparent)]
     Listen(#[from] node_io::connections::ListenError),
-    /// The container runtime cannot be reached or does not speak CRI v1.
-    #[error("container runtime {endpoint}: {message}")]
+    /// The container runtime cannot be set up.
+    #[error("container runtime {endpoint}: {source}")]
     Runtime {
         /// The endpoint asked for.
         endpoint: String,
-        /// What it said.
-        message: String,
+        /// Why it cannot be used.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Another machine has the node's name.
     #[error(transparent)]
     NameTaken(#[from] crate::node::NameTaken),
-    /// The API refuses the node.
+    /// The API rejects the node.
     #[error("register node {name}: {source}")]
     Register {
         /// The node's name.

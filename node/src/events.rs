@@ -1,4 +1,4 @@
-//! Kubernetes Events about pods and the node: recorded without waiting, repeated ones counted, floods cut off.
+//! Kubernetes Events about pods and the node: recorded asynchronously, deduplicated and rate-limited.
 //!
 //! It is here so that no worker waits for the API to say something. It must not know why something is said.
 //!

@@ -1,4 +1,5 @@
-//! Container images: pulled from a registry (`pull`, `keyring`), or imported: the built-in pause image and the archives in `DATA_DIR/agent/images/`.
+//! Container images: pulled from a registry (`pull`, `keyring`), or imported: the built-in pause image and the archives in
+//! `DATA_DIR/agent/images/`.
 //!
 //! Imports go through containerd's own `ctr` tool, which is part of every containerd package: an import is a
 //! content upload, an index walk, a diff per layer and a snapshot, all of which `ctr` already does inside one lease.

@@ -1,6 +1,18 @@
 //! The node agent: what a kubelet, kube-proxy and CoreDNS do on a node, in one process that speaks only HTTPS to the API and CRI
 //! to the container runtime. It must not know the store or the control plane's code.
 //!
+//! # Design
+//!
+//! Each pod has a worker, driven by the difference between its spec and the runtime's state; `pod::decide` is pure. A restarted
+//! agent finds its containers by their labels and restarts none. A resize takes effect once it fits beside all other pods
+//! (`resources::allocation`, `pod::resize`).
+//!
+//! The agent trusts the kernel, the runtime and the API, not its memory. It starts from what is on disk, without a master
+//! (`agent`). `containerd::supervisor` restarts a containerd that exits, hangs or is outdated, and `images::layers` repairs layers
+//! after a power cut (ADR 0067). `enroll` checks the cluster's CA against the token's hash, then requests and renews certificates
+//! like a kubelet. A key in the data directory ties a Node to one machine (ADR 0065). With `--self-fence` an isolated node ends its
+//! own pods in time (`self_fence`), and the pod garbage collector relies on that.
+//!
 //! Upstream: `pkg/kubelet`.
 
 mod admission;

@@ -1,4 +1,4 @@
-//! What the agent counts of its own work, under the names that the kubelet, kube-proxy and Go's API client have for it, so that
+//! The agent's own metrics, under the names that the kubelet, kube-proxy and Go's API client have for it, so that
 //! dashboards and alerts for them fit. One registry for the process, as a process has one page of metrics.
 //!
 //! Upstream: `pkg/kubelet/metrics`.

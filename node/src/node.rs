@@ -1,4 +1,4 @@
-//! The node's own object: registered at start, its status kept true, its Lease renewed.
+//! The node's own object: registration, status updates and Lease renewal.
 //!
 //! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 

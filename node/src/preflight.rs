@@ -40,8 +40,8 @@ impl PreflightFailure {
 
 /// The programs that are not installed, for an agent that runs its own containerd or not, and uses iptables or not.
 pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure> {
-    let lacks = |program| find_program(program).is_none();
-    let install = if lacks("apt-get") {
+    let is_missing = |program| find_program(program).is_none();
+    let install = if is_missing("apt-get") {
         "dnf install"
     } else {
         "apt-get install"
@@ -49,19 +49,19 @@ pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure
     let needed = [
         (
             "containerd",
-            own_runtime && ["containerd", SHIM, "ctr"].into_iter().any(lacks),
+            own_runtime && ["containerd", SHIM, "ctr"].into_iter().any(is_missing),
         ),
-        ("runc", own_runtime && lacks("runc")),
+        ("runc", own_runtime && is_missing("runc")),
         (
             "containernetworking-plugins",
             own_runtime && cni_bin_dir().is_none(),
         ),
-        ("nftables", lacks("nft")),
-        ("iptables", iptables && lacks("iptables-restore")),
+        ("nftables", is_missing("nft")),
+        ("iptables", iptables && is_missing("iptables-restore")),
     ];
     let missing: Vec<_> = needed
         .into_iter()
-        .filter_map(|(package, lacks)| lacks.then_some(package))
+        .filter_map(|(package, is_missing)| is_missing.then_some(package))
         .collect();
     let mut found = Vec::new();
     if !missing.is_empty() {
@@ -71,7 +71,7 @@ pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure
             format!("{install} {}", missing.join(" ")),
         ));
     }
-    if lacks("mkfs.ext4") {
+    if is_missing("mkfs.ext4") {
         found.push(PreflightFailure::warning(
             "local volumes need mkfs.ext4",
             format!("{install} e2fsprogs"),

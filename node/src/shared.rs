@@ -61,7 +61,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Brings the weights of the classes of pods in line with what their pods ask for now.
+    /// Updates the CPU weights of the QoS cgroups from the current requests of their pods.
     pub(crate) fn update_qos_cgroups(&self) {
         let (node, burstable) = self.allocations.cpu_millis();
         self.cgroups.update_qos_cgroups(node, burstable);

@@ -12,19 +12,24 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::config::{Identity, Pem};
 use crate::error::AgentError;
 
-fn identity_error(what: &str) -> impl Fn(&dyn std::fmt::Display) -> AgentError {
-    let what = what.to_string();
-    move |e| AgentError::Identity(format!("{what}: {e}"))
+fn invalid<E>(what: &'static str) -> impl FnOnce(E) -> AgentError
+where
+    E: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    move |source| AgentError::Identity {
+        what,
+        source: source.into(),
+    }
 }
 
 fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
-    let bad = identity_error("certificate");
-    let text = pem.read().map_err(|e| bad(&e))?;
+    let what = "certificate";
+    let text = pem.read().map_err(invalid(what))?;
     let list = rustls_pemfile::certs(&mut text.as_slice())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|e| bad(&e))?;
+        .map_err(invalid(what))?;
     if list.is_empty() {
-        return Err(bad(&"no CERTIFICATE in the PEM data"));
+        return Err(invalid(what)("no CERTIFICATE in the PEM data"));
     }
     Ok(list)
 }
@@ -42,19 +47,17 @@ pub(crate) fn seconds_left(pem: &Pem) -> Option<f64> {
 }
 
 fn private_key(pem: &Pem) -> Result<PrivateKeyDer<'static>, AgentError> {
-    let bad = identity_error("private key");
-    let text = pem.read().map_err(|e| bad(&e))?;
+    let what = "private key";
+    let text = pem.read().map_err(invalid(what))?;
     rustls_pemfile::private_key(&mut text.as_slice())
-        .map_err(|e| bad(&e))?
-        .ok_or_else(|| bad(&"no PRIVATE KEY in the PEM data"))
+        .map_err(invalid(what))?
+        .ok_or_else(|| invalid(what)("no PRIVATE KEY in the PEM data"))
 }
 
 fn roots(ca: &Pem) -> Result<RootCertStore, AgentError> {
     let mut store = RootCertStore::empty();
     for certificate in certificates(ca)? {
-        store
-            .add(certificate)
-            .map_err(|e| identity_error("CA")(&e))?;
+        store.add(certificate).map_err(invalid("CA"))?;
     }
     Ok(store)
 }
@@ -65,13 +68,13 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 /// The agent as a client: trusts `ca` alone, shows `identity`, prefers HTTP/2.
 pub(crate) fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, AgentError> {
-    let bad = identity_error("client identity");
+    let what = "client identity";
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|e| bad(&e))?
+        .map_err(invalid(what))?
         .with_root_certificates(roots(ca)?)
         .with_client_auth_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
-        .map_err(|e| bad(&e))?;
+        .map_err(invalid(what))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -98,20 +101,20 @@ impl ClientCa {
 /// The agent as a server. In the handshake a client only proves that it holds its certificate's key: a client that is not signed by
 /// `client_ca` gets an HTTP response, not a broken connection.
 pub(crate) fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, AgentError> {
-    let bad = identity_error("serving identity");
+    let what = "serving identity";
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca)?), provider())
             .allow_unauthenticated()
             .build()
-            .map_err(|e| bad(&e))?;
+            .map_err(invalid(what))?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|e| bad(&e))?
+        .map_err(invalid(what))?
         .with_client_cert_verifier(Arc::new(RequestClientCert::new(
             verifier.root_hint_subjects().to_vec(),
         )))
         .with_single_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
-        .map_err(|e| bad(&e))?;
+        .map_err(invalid(what))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let trust = ClientCa(verifier);
     Ok(Listener { config, trust })

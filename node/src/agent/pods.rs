@@ -1,4 +1,4 @@
-//! The last part of the start: what runs pods, once the node is registered and the container runtime responds.
+//! The last stage of startup: what runs pods, once the node is registered and the container runtime responds.
 
 use std::collections::BTreeMap;
 use std::path::Path;

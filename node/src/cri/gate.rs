@@ -1,4 +1,4 @@
-//! Keeps new sandboxes and containers back while the runtime responds but is not fit to create them. All other calls go on, so pods
+//! Delays the creation of sandboxes and containers while the runtime responds but is not fit to create them. All other calls go on, so pods
 //! can still be deleted.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Gets an image onto the node by its pull policy, with backoff between failures.
+//! Ensures that an image is on the node according to its pull policy, with backoff between failures.
 //!
 //! Upstream: `pkg/kubelet/images/image_manager.go`.
 

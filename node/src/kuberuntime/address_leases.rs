@@ -1,4 +1,4 @@
-//! Keeps the files of the CNI plugins in step with the runtime's sandboxes.
+//! Reconciles the IP leases and result files of the CNI plugins with the runtime's sandboxes.
 //!
 //! host-local leases a pod's address by a file that it never syncs, and frees it only when that very sandbox is stopped. A power cut
 //! or a full disk leaves leases that are empty or belong to no sandbox, until the node's range is used up.

@@ -1,4 +1,4 @@
-//! What a container may use, in the kernel's terms. Pure except for [`Kernel::read`].
+//! A container's resources as cgroup settings. Pure except for [`Kernel::read`].
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`.
 
@@ -67,7 +67,7 @@ fn may_lower_oom_score() -> bool {
         .is_some_and(|m| m & (1 << 24) != 0)
 }
 
-/// What a container may use, in the kernel's terms. One without a limit has that of its pod.
+/// A container's resources as cgroup settings. One without a limit has that of its pod.
 pub(crate) fn linux_resources(
     pod: &Pod,
     container: &Container,

@@ -46,7 +46,7 @@ impl Runtime {
     pub(crate) fn own(agent_dir: &std::path::Path, health: &Health) -> Result<Runtime, AgentError> {
         let containerd = Containerd::new(agent_dir, health).map_err(|e| AgentError::Runtime {
             endpoint: "containerd".into(),
-            message: e.to_string(),
+            source: e.into(),
         })?;
         let images = ImagesConfig {
             agent_dir: agent_dir.to_owned(),

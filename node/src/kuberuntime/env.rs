@@ -286,7 +286,10 @@ mod tests {
         };
         let container = json!({"name": "c", "envFrom": [{"prefix": "x_", "configMapRef": {"name": "m"}}],
             "env": [{"name": "x_b", "value": "3$(x_a)"}, {"name": "n", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]});
-        assert_eq!(run(container, &sources), Ok("x_a=1 x_b=31 n=p".into()));
+        assert_eq!(
+            run(container, &sources).expect("variables"),
+            "x_a=1 x_b=31 n=p"
+        );
     }
 
     #[test]
@@ -323,11 +326,10 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            run(json!({"name": "c"}), &sources),
-            Ok("MY_DB_SERVICE_HOST=10.43.0.9 MY_DB_SERVICE_PORT=80 MY_DB_SERVICE_PORT_P_Q=80 MY_DB_PORT=tcp://10.43.0.9:80 \
+            run(json!({"name": "c"}), &sources).expect("variables"),
+            "MY_DB_SERVICE_HOST=10.43.0.9 MY_DB_SERVICE_PORT=80 MY_DB_SERVICE_PORT_P_Q=80 MY_DB_PORT=tcp://10.43.0.9:80 \
                 MY_DB_PORT_80_TCP=tcp://10.43.0.9:80 MY_DB_PORT_80_TCP_PROTO=tcp MY_DB_PORT_80_TCP_PORT=80 \
                 MY_DB_PORT_80_TCP_ADDR=10.43.0.9"
-                .into())
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Lifecycle hooks: what a container asks to be done after it started and before it is stopped.
+//! Lifecycle hooks: `postStart` and `preStop`.
 //!
 //! Upstream: `pkg/kubelet/lifecycle/handlers.go`.
 

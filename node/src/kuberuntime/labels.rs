@@ -9,7 +9,7 @@ pub(crate) const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub(crate) const POD_UID: &str = "io.kubernetes.pod.uid";
 /// Label: the container's name in the pod.
 pub(crate) const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-/// Annotation: a hash over the container's definition, to see that it changed.
+/// Annotation: a hash over the container's spec, to see that it changed.
 pub(crate) const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
 /// Annotation: how often this container was started before.
 pub(crate) const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";

@@ -1,4 +1,4 @@
-//! User and group ids of the node for pods that do not share its own (`hostUsers: false`): a range for each, no two the same at a time,
+//! Host UID and GID ranges for pods with a user namespace (`hostUsers: false`): a range for each, no two the same at a time,
 //! kept beside the pod's volumes over a restart of the agent, as the kubelet keeps them.
 //!
 //! Upstream: `pkg/kubelet/userns`.

@@ -1,4 +1,4 @@
-//! Keeps the Node's status true: written when it changes, and every five minutes.
+//! Keeps the Node's status up to date: written when it changes, and every five minutes.
 //!
 //! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 

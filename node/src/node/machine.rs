@@ -1,4 +1,4 @@
-//! Reads what this machine is and has: processors, memory, disk, names. Linux only.
+//! Reads the machine's capacity and identity: CPUs, memory, disk, names. Linux only.
 
 use std::collections::BTreeMap;
 use std::path::Path;

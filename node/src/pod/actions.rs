@@ -1,4 +1,4 @@
-//! The steps that bring a pod from what is observed to what is wanted: the output of `decide`, the input of the effects.
+//! The steps that bring a pod from its observed to its desired state: the output of `decide`, the input of the effects.
 
 use jiff::Timestamp;
 use k8s_openapi::jiff;

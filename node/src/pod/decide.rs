@@ -1,4 +1,4 @@
-//! The decision: what is wanted and what is observed in, the next steps out. Pure; the clock is an argument.
+//! Computes a pod's next actions from its desired and observed state (`computePodActions`). Pure; the clock is an argument.
 //!
 //! It returns the steps that can be taken now; the worker takes them, looks again and asks again, until the result is empty
 //! or only holds back. A pod that is being terminated is not decided here: nothing of it is started any more.

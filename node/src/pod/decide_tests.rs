@@ -1,4 +1,4 @@
-//! Tables over the decision: a pod and what is observed of it, in short notation; the steps as text.
+//! Table tests of the decision: a pod and what is observed of it, in short notation; the steps as text.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The steps of the decision taken for real: volumes and containers.
+//! Executes the actions of `decide`: volumes and containers.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container.go`.
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::observed::Sandbox;
 use super::spec;
 
-/// Ports of the node that lead to pods, by pod; the service proxy watches them.
+/// The host ports of pods, by pod; the service proxy watches them.
 pub(crate) struct HostPorts {
     by_pod: Mutex<BTreeMap<String, Vec<HostPort>>>,
     sender: watch::Sender<Vec<HostPort>>,

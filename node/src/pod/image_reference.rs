@@ -1,4 +1,4 @@
-//! Whether an image's name is one at all, by the grammar of `distribution/reference` that the kubelet checks. Pure.
+//! Validates an image reference, by the grammar of `distribution/reference` that the kubelet checks. Pure.
 
 use std::sync::LazyLock;
 

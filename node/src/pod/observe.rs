@@ -153,8 +153,11 @@ fn add_removed(
 
 /// What the container wrote down before it ended, or the end of its log if it may stand in.
 fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
-    let place = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
-    let mount = status.mounts.iter().find(|m| m.container_path == *place)?;
+    let message_path = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
+    let mount = status
+        .mounts
+        .iter()
+        .find(|m| m.container_path == *message_path)?;
     let message = read_limited(Path::new(&mount.host_path));
     if !message.is_empty() {
         return Some(message);

@@ -1,5 +1,5 @@
-//! A change of a running pod's resources (KEP-1287): which containers are updated in place, which are restarted, and what is reported. Pure;
-//! `act` does it.
+//! A change of a running pod's resources (KEP-1287): which containers are updated in place, which are restarted, and what is
+//! reported. Pure; `act` does it.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 

@@ -1,4 +1,4 @@
-//! A pod's sandbox made for real, and what keeps the pod apart from its node: the handler of its RuntimeClass and its user ids.
+//! Creates a pod's sandbox, with its isolation: the handler of its RuntimeClass and its user namespace.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`, `pkg/kubelet/runtimeclass`.
 

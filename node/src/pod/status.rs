@@ -123,7 +123,7 @@ pub(super) fn rejected(pod: &Pod, rejection: &Rejection, now: Timestamp) -> PodS
 
 /// Whether the node writes this condition.
 pub(crate) fn is_own_condition(type_: &str) -> bool {
-    conditions::OWNED.contains(&type_)
+    conditions::KUBELET_CONDITIONS.contains(&type_)
 }
 
 /// The API's times have no fractions.

@@ -1,4 +1,4 @@
-//! Tables over the status: what is observed in, phase, states and conditions out as text.
+//! Table tests of the status: what is observed in, phase, states and conditions out as text.
 
 use expect_test::{Expect, expect};
 use serde_json::{Value, json};

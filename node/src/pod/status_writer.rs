@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
-use super::conditions::OWNED;
+use super::conditions::KUBELET_CONDITIONS;
 use super::spec;
 use super::worker::Desired;
 use crate::{api, metrics};
@@ -252,7 +252,7 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
     let mut changed = Vec::new();
     for condition in list(Some(now))
         .iter()
-        .filter(|c| OWNED.contains(&kind(c).as_str()))
+        .filter(|c| KUBELET_CONDITIONS.contains(&kind(c).as_str()))
     {
         let old = list(before).iter().find(|c| kind(c) == kind(condition));
         // The scheduler owns the details of its condition.
@@ -277,7 +277,8 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
         changed.push(condition);
     }
     let gone = list(before).iter().map(kind).filter(|kind| {
-        OWNED.contains(&kind.as_str()) && !list(Some(now)).iter().any(|c| self::kind(c) == **kind)
+        KUBELET_CONDITIONS.contains(&kind.as_str())
+            && !list(Some(now)).iter().any(|c| self::kind(c) == **kind)
     });
     changed.extend(gone.map(|kind| json!({"$patch": "delete", "type": kind})));
     changed

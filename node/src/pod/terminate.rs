@@ -1,4 +1,4 @@
-//! The end of a pod: containers, sandbox, volumes, last status, and for a deleted pod the object itself.
+//! Pod termination: containers, sandbox, volumes, last status, and for a deleted pod the object itself.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl Worker {
     pub(super) async fn terminate(&mut self, desired: &Desired) -> Next {
         let pod = &with(
             &desired.pod,
-            &self.shared.allocations.settle(&desired.pod).0.allocated,
+            &self.shared.allocations.allocate(&desired.pod).0.allocated,
         );
         self.observed.terminating = true;
         let grace = spec::grace_period_seconds(pod);

@@ -1,4 +1,4 @@
-//! How often each probe was made, for whoever watches the node. A container's counts go with its probes.
+//! Probe counters and durations for `/metrics/probes`. A container's counts go with its probes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +59,8 @@ pub(crate) struct ProbeCounts {
 /// Pod's uid, container, probe.
 type Key = (String, String, &'static str);
 
-/// Of the whole process, as a process has one page of metrics. The second part is how many probes count here: a container and its successor may both, for a moment.
+/// Of the whole process, as a process has one page of metrics. The second part is how many probes count here: a container and its
+/// successor may both, for a moment.
 static COUNTS: Mutex<BTreeMap<Key, (ProbeCounts, usize)>> = Mutex::new(BTreeMap::new());
 
 /// All counts, in order.

@@ -1,4 +1,4 @@
-//! The cgroup tree above containers: `kubepods`, its QoS classes, one group for each pod. Both versions of cgroups.
+//! The cgroup tree above containers: `kubepods`, its QoS classes, one group for each pod. cgroup v1 and v2.
 //!
 //! Limits of a pod as a whole are written here; those of containers are the runtime's. A kernel that refuses is logged: pods run
 //! without the outer limit rather than not at all.

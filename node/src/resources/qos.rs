@@ -1,4 +1,4 @@
-//! Quality of service: the class that the API shows and the cgroup tree follows, and whom the kernel kills first in need. Pure.
+//! Quality of service: the class that the API shows and the cgroup tree follows, and the OOM score. Pure.
 
 use component_helpers::{QosClass, pod_qos};
 use corev1_helpers::TypedPod;

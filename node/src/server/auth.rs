@@ -1,5 +1,5 @@
-//! Authentication and authorization of the agent's API: identity by client certificate or bearer token, permission by the cluster (SubjectAccessReview on `nodes`),
-//! remembered for a while.
+//! Authentication and authorization of the agent's API: identity by client certificate or bearer token, permission by the cluster
+//! (SubjectAccessReview on `nodes`), remembered for a while.
 //!
 //! Upstream: `pkg/kubelet/server/auth.go`.
 

@@ -21,7 +21,7 @@ pub(super) struct Protocol {
     pub(super) name: &'static str,
     is_base64: bool,
     /// Whether the error channel carries the exit as a Status. Older versions carry failures as text.
-    tells_status: bool,
+    sends_status: bool,
     /// Whether a client can end one stream alone.
     pub(super) closes: bool,
 }
@@ -38,13 +38,13 @@ pub(super) const PROTOCOLS: [Protocol; 5] = [
 const fn protocol(
     name: &'static str,
     is_base64: bool,
-    tells_status: bool,
+    sends_status: bool,
     closes: bool,
 ) -> Protocol {
     Protocol {
         name,
         is_base64,
-        tells_status,
+        sends_status,
         closes,
     }
 }
@@ -78,7 +78,7 @@ impl Protocol {
 
     /// The message about a command's end, which the runtime sends as a Status.
     pub(super) fn outcome(&self, status: &[u8]) -> Option<Message> {
-        if self.tells_status {
+        if self.sends_status {
             return Some(self.message(ERROR, status));
         }
         let Ok(outcome) = serde_json::from_slice::<Outcome>(status) else {

@@ -69,12 +69,12 @@ fn endpoints(config: &AgentConfig) -> Value {
         "healthzBindAddress": "127.0.0.1",
         "authentication": {
             "x509": {},
-            "webhook": {"enabled": true, "cacheTTL": time(auth::TOKEN_FOR)},
+            "webhook": {"enabled": true, "cacheTTL": time(auth::TOKEN_REVIEW_TTL)},
             "anonymous": {"enabled": false},
         },
         "authorization": {"mode": "Webhook", "webhook": {
-            "cacheAuthorizedTTL": time(auth::ALLOWED_FOR),
-            "cacheUnauthorizedTTL": time(auth::REFUSED_FOR),
+            "cacheAuthorizedTTL": time(auth::AUTHORIZED_TTL),
+            "cacheUnauthorizedTTL": time(auth::UNAUTHORIZED_TTL),
         }},
         "rotateCertificates": true,
     })

@@ -343,12 +343,12 @@ impl Relay {
         }
     }
 
-    /// Tells the client that the streams are open: by no bytes on the first channel that it reads.
+    /// Signals that the streams are open, by an empty message on the first channel that it reads.
     async fn signal_ready(&self, client: &mut Client) -> Result<(), axum::Error> {
         let mut outputs = [STDOUT, STDERR].into_iter();
         let first = outputs.find(|channel| self.stream(*channel).is_some());
-        let greeting = self.protocol.message(first.unwrap_or(ERROR), &[]);
-        client.send(greeting).await
+        let first_message = self.protocol.message(first.unwrap_or(ERROR), &[]);
+        client.send(first_message).await
     }
 
     fn stream(&self, channel: u8) -> Option<StreamId> {

@@ -1,4 +1,4 @@
-//! How much of the node's time and memory the users of its API may take: each limit is above what people bring, and what is beyond it
+//! Concurrency limits of the agent's API: each limit is above what people bring, and what is beyond it
 //! is refused at once.
 
 use std::sync::Arc;

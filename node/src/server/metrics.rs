@@ -1,4 +1,4 @@
-//! Everything below `/metrics`, in Prometheus' text form with the kubelet's own names.
+//! Everything below `/metrics`, in Prometheus' text format with the kubelet's own names.
 //!
 //! Upstream: `pkg/kubelet/metrics/collectors`.
 

@@ -92,8 +92,8 @@ pub(super) async fn carry(
     for (index, port) in ports.iter().enumerate() {
         let (data, errors) = channels(index);
         for channel in [data, errors] {
-            let greeting = protocol.message(channel, &port.to_le_bytes());
-            client.send(greeting).await.map_err(io::Error::other)?;
+            let first_message = protocol.message(channel, &port.to_le_bytes());
+            client.send(first_message).await.map_err(io::Error::other)?;
         }
     }
     let result = tokio::select! {

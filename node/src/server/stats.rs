@@ -1,4 +1,4 @@
-//! `/stats/summary`: what the node, its pods and their containers use, in the kubelet's words.
+//! `/stats/summary`: the resource usage of the node, its pods and their containers, in the kubelet's format.
 //!
 //! `usageNanoCores` is measured over a window that ends now; beside it stands how long that was, which a kubelet does not report.
 //!
@@ -159,7 +159,7 @@ impl Summary<'_> {
             .map(|(container, logs)| self.container(pod, container, *logs))
             .collect();
         let rate = self.now.rate(self.before, &pod.uid, pod.created_at);
-        let mut shown = json!({
+        let mut json = json!({
             "podRef": {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid},
             "startTime": since_epoch(pod.created_at),
             "containers": containers,
@@ -174,21 +174,21 @@ impl Summary<'_> {
                 .filter(|v| v.ephemeral)
                 .filter_map(|v| v.size);
             let all = written.chain(logs.into_iter().flatten()).chain(kept);
-            shown["ephemeral-storage"] = self.filesystem(Some(all.sum()));
-            shown["volume"] = volumes.iter().map(|v| self.volume(pod, v)).collect();
+            json["ephemeral-storage"] = self.filesystem(Some(all.sum()));
+            json["volume"] = volumes.iter().map(|v| self.volume(pod, v)).collect();
             let sandbox = pod.group.container(&pod.sandbox).processes();
             let processes = pod
                 .containers
                 .iter()
                 .map(|c| pod.group.container(&c.id).processes().len());
-            shown["process_stats"] =
+            json["process_stats"] =
                 json!({"process_count": sandbox.len() + processes.sum::<usize>()});
-            self.pressures(&mut shown, &pod.group);
+            self.pressures(&mut json, &pod.group);
             if let (false, Some(process)) = (pod.host_network, sandbox.first()) {
-                shown["network"] = self.network(&host::interfaces(*process));
+                json["network"] = self.network(&host::interfaces(*process));
             }
         }
-        shown
+        json
     }
 
     fn container(&self, pod: &Pod, container: &Container, logs: Option<Size>) -> Value {
@@ -196,39 +196,39 @@ impl Summary<'_> {
         let rate = self
             .now
             .rate(self.before, &container.id, container.created_at);
-        let mut shown = json!({
+        let mut json = json!({
             "name": container.name,
             "startTime": since_epoch(container.created_at),
             "cpu": self.cpu(time, rate),
             "memory": self.memory(self.usage.memory(pod, container)),
         });
         if !self.brief {
-            shown["rootfs"] = self.filesystem(self.usage.written(container));
-            shown["logs"] = self.filesystem(logs);
-            self.pressures(&mut shown, &pod.group.container(&container.id));
+            json["rootfs"] = self.filesystem(self.usage.written(container));
+            json["logs"] = self.filesystem(logs);
+            self.pressures(&mut json, &pod.group.container(&container.id));
         }
-        shown
+        json
     }
 
     /// A volume has a filesystem of its own, or shares that of the node.
     fn volume(&self, pod: &Pod, volume: &Volume) -> Value {
-        let mut shown = self.part_of(volume.disk, volume.size);
-        shown["name"] = volume.name.as_str().into();
+        let mut json = self.part_of(volume.disk, volume.size);
+        json["name"] = volume.name.as_str().into();
         if let Some(claim) = &volume.claim {
-            shown["pvcRef"] = json!({"name": claim, "namespace": pod.namespace});
+            json["pvcRef"] = json!({"name": claim, "namespace": pod.namespace});
         }
-        if let Some(trouble) = &volume.trouble {
-            shown["volumeHealthStats"] = json!({"abnormal": !trouble.is_empty()});
+        if let Some(message) = &volume.condition_message {
+            json["volumeHealthStats"] = json!({"abnormal": !message.is_empty()});
         }
-        shown
+        json
     }
 
     /// How long processes waited, beside what they used.
-    fn pressures(&self, shown: &mut Value, group: &Group) {
+    fn pressures(&self, json: &mut Value, group: &Group) {
         for resource in ["cpu", "memory", "io"] {
             if let Some(pressure) = group.pressure(resource) {
-                shown[resource]["time"] = self.time.as_str().into();
-                shown[resource]["psi"] = pressure.shown();
+                json[resource]["time"] = self.time.as_str().into();
+                json[resource]["psi"] = pressure.json();
             }
         }
     }
@@ -249,7 +249,7 @@ impl Summary<'_> {
         let Some(memory) = memory else {
             return json!({"time": self.time});
         };
-        let mut shown = json!({
+        let mut json = json!({
             "time": self.time,
             "usageBytes": memory.usage,
             "workingSetBytes": memory.working_set,
@@ -258,9 +258,9 @@ impl Summary<'_> {
             "majorPageFaults": memory.major_page_faults,
         });
         if let Some(limit) = memory.limit {
-            shown["availableBytes"] = limit.saturating_sub(memory.working_set).into();
+            json["availableBytes"] = limit.saturating_sub(memory.working_set).into();
         }
-        shown
+        json
     }
 
     fn network(&self, interfaces: &[Interface]) -> Value {
@@ -281,17 +281,17 @@ impl Summary<'_> {
     }
 
     fn part_of(&self, disk: Option<Filesystem>, used: Option<Size>) -> Value {
-        let mut shown = json!({"time": self.time});
+        let mut json = json!({"time": self.time});
         if let Some(disk) = disk {
-            shown["availableBytes"] = disk.available.into();
-            shown["capacityBytes"] = disk.capacity.into();
-            shown["inodesFree"] = disk.inodes_free.into();
-            shown["inodes"] = disk.inodes.into();
+            json["availableBytes"] = disk.available.into();
+            json["capacityBytes"] = disk.capacity.into();
+            json["inodesFree"] = disk.inodes_free.into();
+            json["inodes"] = disk.inodes.into();
         }
         if let Some(used) = used {
-            shown["usedBytes"] = used.bytes.into();
-            shown["inodesUsed"] = used.inodes.into();
+            json["usedBytes"] = used.bytes.into();
+            json["inodesUsed"] = used.inodes.into();
         }
-        shown
+        json
     }
 }

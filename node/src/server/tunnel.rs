@@ -1,4 +1,4 @@
-//! Streams that are carried through unread: SPDY clients of exec and attach, and port-forward as SPDY or as SPDY inside a WebSocket (as
+//! Streams that are proxied without parsing: SPDY clients of exec and attach, and port-forward as SPDY or as SPDY inside a WebSocket (as
 //! kubectl does it since 1.31). Its third form is in `ports`.
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};

@@ -1,4 +1,4 @@
-//! Tables over a resize: what is done about it, and what is said.
+//! Table tests of a resize: what is done about it, and what is said.
 
 use serde_json::{Value, json};
 

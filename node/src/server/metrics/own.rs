@@ -1,4 +1,4 @@
-//! `/metrics`: the agent about itself, the pods and volumes that it looks after, and its process.
+//! `/metrics`: the agent's own metrics: pods, volumes and its process.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Prometheus' text form: families of series, each with its help and type once.
+//! Prometheus' text format: families of series, each with its help and type once.
 //!
 //! This is the agent's only writer of that text. `prometheus-client` cannot replace it: it writes no timestamps on samples, and
 //! metrics-server computes CPU rates from those of `/metrics/resource`.

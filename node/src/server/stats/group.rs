@@ -1,4 +1,4 @@
-//! What the kernel counts for one cgroup, in both versions of cgroups. Times are in nanoseconds, sizes in bytes.
+//! The statistics of one cgroup, for cgroup v1 and v2. Times are in nanoseconds, sizes in bytes.
 //!
 //! A missing file means an unknown value: kernels differ in what they were built with.
 

@@ -1,4 +1,4 @@
-//! Both versions of cgroups, as plain files.
+//! cgroup v1 and v2, as plain files.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! How long the processes of a cgroup waited for a resource: the kernel's pressure stall information, which version 2 of cgroups has.
+//! How long the processes of a cgroup waited for a resource: the kernel's pressure stall information, which cgroup v2 has.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ impl Pressure {
     }
 
     /// As `/stats/summary` has it: the kernel's own values.
-    pub(super) fn shown(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let one = |stall: Stall| json!({"total": stall.total, "avg10": stall.avg10, "avg60": stall.avg60, "avg300": stall.avg300});
         json!({"some": one(self.some), "full": one(self.full)})
     }
@@ -65,7 +65,7 @@ mod tests {
         std::fs::write(file.path(), text).expect("written");
         let pressure = Pressure::read(file.path()).expect("pressure");
         assert_eq!((pressure.some.total, pressure.full.total), (2500, 7));
-        assert_eq!(pressure.shown()["some"]["avg10"], 1.5);
+        assert_eq!(pressure.json()["some"]["avg10"], 1.5);
         assert_eq!(Pressure::read(Path::new("/nowhere")), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What the pods that run use: from their cgroups, or from the runtime where it keeps them elsewhere (virtual machines).
+//! Resource usage of running pods: from their cgroups, or from the runtime where it keeps them elsewhere (virtual machines).
 
 use std::collections::HashMap;
 

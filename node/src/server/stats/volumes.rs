@@ -1,4 +1,4 @@
-//! What pods' volumes and logs hold. Files are counted one by one, which takes long in large volumes: it goes on in the background, and
+//! Disk usage of pods' volumes and logs. Files are counted one by one, which takes long in large volumes: it goes on in the background, and
 //! what was found counts for a minute.
 
 use std::collections::{HashMap, HashSet};
