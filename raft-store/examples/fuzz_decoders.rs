@@ -1,5 +1,5 @@
-//! Feeds every decoder of the store with foreign bytes until the time is over: `fuzz_decoders [SEED] [SECONDS] [TARGET]`.
-//! Tells what each took of time and memory, and fails where that is much.
+//! Feeds every decoder of the store with arbitrary bytes until the time is over: `fuzz_decoders [SEED] [SECONDS] [TARGET]`.
+//! Reports the time and memory of each, and fails if they are excessive.
 
 fn main() {
     raft_store::fuzz::command(&raft_store::fuzz::targets());

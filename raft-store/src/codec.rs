@@ -1,6 +1,6 @@
 //! The little binary encoding shared by log entries and state records: varints and length-prefixed bytes.
 //!
-//! Readers never panic on foreign bytes. Must not know: what is encoded.
+//! Readers never panic on arbitrary bytes. Must not know: what is encoded.
 
 use bytes::{Buf, Bytes};
 

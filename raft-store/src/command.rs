@@ -1,4 +1,4 @@
-//! What is replicated: commands, the batches of them that make a log entry, and their answers.
+//! What is replicated: commands, the batches of them that make a log entry, and their responses.
 //!
 //! The encoding is versioned; a command of a newer version than this program knows is an error, never skipped.
 
@@ -32,7 +32,7 @@ pub enum Command {
     },
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Put(PutResponse),

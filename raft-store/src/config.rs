@@ -1,6 +1,8 @@
 //! How a store is opened: its typed configuration and what can go wrong on the way.
 //!
 //! Must not know: flags, environment, files (the binary reads those).
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/config`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,7 +36,7 @@ pub struct Config {
     pub name: String,
     /// URLs under which other members reach this one.
     pub peer_urls: Vec<String>,
-    /// Whether `peer_urls` hold for a member with data as well: it tells the others that it has moved. etcd keeps what
+    /// Whether `peer_urls` apply to a member with data as well: it notifies the others that it has moved. etcd keeps what
     /// the cluster knows.
     pub peer_urls_may_change: bool,
     /// URLs to listen on for other members; none for a member that stays alone.
@@ -44,7 +46,7 @@ pub struct Config {
     /// How other members are reached; by default over TCP, with TLS where URLs say so and `peer_tls` has the files.
     pub peer_network: Option<Arc<dyn PeerNetwork>>,
     pub peer_tls: PeerTls,
-    /// URLs that clients are told.
+    /// URLs that clients are notified.
     pub client_urls: Vec<String>,
     /// Refuse a directory of another cluster, if known from elsewhere.
     pub expected_cluster_id: Option<u64>,
@@ -95,7 +97,7 @@ impl Config {
         limits::REQUEST_TIMEOUT + 2 * self.election_timeout
     }
 
-    /// After how long without an answer of a quorum a leader no longer tells its clients that it leads. etcd's steps down
+    /// After how long without a response from a quorum a leader no longer reports itself as leader. etcd's steps down
     /// after one to two election timeouts.
     pub fn quorum_silence(&self) -> Duration {
         2 * self.election_timeout
@@ -124,7 +126,7 @@ pub enum OpenError {
         found: u64,
         expected: u64,
     },
-    #[error("the data directory {} is not a store's: it holds {entry:?}", .path.display())]
+    #[error("the data directory {} does not belong to a store: it contains {entry:?}", .path.display())]
     NotAStore { path: PathBuf, entry: String },
     #[error("the data directory {} has format {found}, this program reads format {supported}", .path.display())]
     Format {
@@ -144,13 +146,13 @@ pub enum OpenError {
     State(String),
     #[error("cannot listen on {url} for other members: {source}")]
     Listen { url: String, source: std::io::Error },
-    #[error("the initial cluster is wrong: {0}")]
+    #[error("invalid initial cluster: {0}")]
     InitialCluster(String),
     #[error("member {id:x} has already been bootstrapped: the data that was in {} is lost; remove the member and add it again", .path.display())]
     AlreadyBootstrapped { id: u64, path: PathBuf },
     #[error("member {id:x} has been permanently removed from the cluster")]
     Removed { id: u64 },
-    #[error("none of the cluster's members answered: {}", .urls.join(", "))]
+    #[error("none of the cluster's members responded: {}", .urls.join(", "))]
     NoCluster { urls: Vec<String> },
     #[error("the cluster has no member with the peer URLs {}: add it first", .urls.join(", "))]
     NotAdded { urls: Vec<String> },

@@ -1,4 +1,6 @@
 //! The data directory: whose it is, in which format, and that only one process uses it.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/datadir`.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -19,24 +21,24 @@ const LOCK: &str = "LOCK";
 const LOG: &str = "log";
 const STATE: &str = "state";
 const SNAPSHOTS: &str = "snap";
-/// A file that only takes up space.
+/// A file that only occupies space.
 pub const BALLAST: &str = "ballast";
 
 /// Who the member is, and which of its directories count: one file, replaced as a whole, so that a state that was
-/// taken over or a cluster founded anew is there completely or not at all.
+/// installed from a snapshot or a restored cluster is there completely or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     pub format: u32,
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Chosen by chance when the directory is made: tells its data from other data under the same ids.
+    /// Chosen at random when the directory is created: distinguishes its data from other data under the same ids.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub incarnation: u64,
     /// The member was added to a cluster that existed: it must never found one under these ids.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
-    /// The state lies in `state`, or in `state.N` once it was replaced N times.
+    /// The state is in `state`, or in `state.N` once it was replaced N times.
     #[serde(default, skip_serializing_if = "is_zero")]
     state_generation: u64,
     /// Likewise the log.
@@ -148,7 +150,7 @@ impl DataDir {
         Self::open(path, None, || unreachable!("the identity is there")).map(Some)
     }
 
-    /// Whether a member's data lies in `path`.
+    /// Whether a member's data is in `path`.
     pub fn has_identity(path: &Path) -> bool {
         path.join(IDENTITY).exists()
     }
@@ -170,13 +172,13 @@ impl DataDir {
         self.path.join(SNAPSHOTS)
     }
 
-    /// Where the log of the member in `path` lies, without opening it.
+    /// Where the log of the member in `path` is, without opening it.
     pub fn log_in(path: &Path) -> Option<PathBuf> {
         let identity = read_identity(path).ok()??;
         Some(generation(path, LOG, identity.log_generation))
     }
 
-    /// A directory that does not exist, for a state that may take the place of the present one.
+    /// A directory that does not exist, for a state that may replace the current one.
     pub fn next_state(&self) -> io::Result<PathBuf> {
         absent(generation(
             &self.path,
@@ -185,7 +187,7 @@ impl DataDir {
         ))
     }
 
-    /// A directory that does not exist, for a log that may take the place of the present one.
+    /// A directory that does not exist, for a log that may replace the current one.
     pub fn next_log(&self) -> io::Result<PathBuf> {
         absent(generation(
             &self.path,
@@ -218,7 +220,7 @@ impl DataDir {
         write_identity(&self.path, &next)
     }
 
-    /// Makes durable which folders there are: files in one that is lost are lost, too, however often they were synced.
+    /// Makes durable which directories there are: files in one that is lost are lost, too, however often they were synced.
     pub fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
@@ -317,7 +319,7 @@ fn check_entries(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The name of a log or state that lies there.
+/// The name of a log or state that is there.
 fn parts(path: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -333,7 +335,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     let raw = match fs::read(path.join(IDENTITY)) {
         Ok(raw) => raw,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Without its identity, what lies there must not be taken for a new member's.
+            // Without its identity, what is there must not be taken for a new member's.
             return match parts(path).map_err(|source| OpenError::DataDir {
                 path: path.to_owned(),
                 source,
@@ -354,21 +356,34 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     };
     let identity = decode_identity(&raw).map_err(|found| OpenError::Format {
         path: path.to_owned(),
-        found,
+        found: found.to_string(),
         supported: FORMAT,
     })?;
     Ok(Some(identity))
 }
 
-/// The identity in the file that names it; an error is what format it has instead.
-pub fn decode_identity(raw: &[u8]) -> Result<Identity, String> {
+/// The format of an identity file that this version cannot read.
+#[derive(Debug, thiserror::Error)]
+pub enum UnsupportedFormat {
+    #[error("unreadable")]
+    NotJson(#[source] serde_json::Error),
+    #[error("unknown")]
+    Missing,
+    #[error("{0}")]
+    Other(u64),
+    #[error(transparent)]
+    Malformed(serde_json::Error),
+}
+
+/// Decodes the identity file.
+pub fn decode_identity(raw: &[u8]) -> Result<Identity, UnsupportedFormat> {
     let value: serde_json::Value =
-        serde_json::from_slice(raw).map_err(|_| "unreadable".to_owned())?;
+        serde_json::from_slice(raw).map_err(UnsupportedFormat::NotJson)?;
     let format = value.get("format").and_then(serde_json::Value::as_u64);
     if format != Some(u64::from(FORMAT)) {
-        return Err(format.map_or("unknown".to_owned(), |format| format.to_string()));
+        return Err(format.map_or(UnsupportedFormat::Missing, UnsupportedFormat::Other));
     }
-    serde_json::from_value(value).map_err(|error| error.to_string())
+    serde_json::from_value(value).map_err(UnsupportedFormat::Malformed)
 }
 
 fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
@@ -446,7 +461,9 @@ mod tests {
         fs::write(path.join("photo.jpg"), "").unwrap();
         assert_eq!(
             open(path, None).unwrap_err(),
-            format!("the data directory {shown} is not a store's: it holds \"photo.jpg\"")
+            format!(
+                "the data directory {shown} does not belong to a store: it contains \"photo.jpg\""
+            )
         );
     }
 }

@@ -10,26 +10,26 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 
 /// Descriptors that connections leave free: for the state's files (`set_max_open_files`), the log's and the members' streams.
-const KEPT_FOR_FILES: u64 = 512;
+const RESERVED_FOR_FILES: u64 = 512;
 /// Time between two looks at whether one has become free.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// From this descriptor on connections wait.
-fn first_kept(limit: Option<u64>) -> RawFd {
+fn first_reserved(limit: Option<u64>) -> RawFd {
     let limit = limit.unwrap_or(u64::MAX);
     // Where there are few, half of them.
-    let first = limit - KEPT_FOR_FILES.min(limit / 2);
+    let first = limit - RESERVED_FOR_FILES.min(limit / 2);
     RawFd::try_from(first).unwrap_or(RawFd::MAX)
 }
 
 /// Lets a connection that was accepted wait until enough others have ended.
-pub async fn place_for(mut stream: TcpStream) -> TcpStream {
-    let first_kept = first_kept(getrlimit(Resource::Nofile).current);
-    if stream.as_raw_fd() < first_kept {
+pub async fn wait_for_descriptor(mut stream: TcpStream) -> TcpStream {
+    let first_reserved = first_reserved(getrlimit(Resource::Nofile).current);
+    if stream.as_raw_fd() < first_reserved {
         return stream;
     }
     tracing::warn!("too many open files: new connections wait until others end");
-    while stream.as_raw_fd() >= first_kept {
+    while stream.as_raw_fd() >= first_reserved {
         tokio::time::sleep(PAUSE).await;
         // The copy has the lowest descriptor that is free.
         if let Ok(copy) = stream.try_clone()
@@ -43,13 +43,13 @@ pub async fn place_for(mut stream: TcpStream) -> TcpStream {
 
 /// Opens a file of the store's own. If there is no descriptor for it, writes wait until there is one.
 #[allow(clippy::disallowed_methods)] // Nobody tells when a descriptor becomes free.
-pub fn patiently<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let mut told = false;
+pub fn open_with_retry<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let mut logged = false;
     loop {
         match open() {
-            Err(error) if is_for_want_of_descriptors(&error) => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::error!(%error, "cannot open the log's next file: writes wait");
+            Err(error) if is_out_of_descriptors(&error) => {
+                if !std::mem::replace(&mut logged, true) {
+                    tracing::error!(%error, "cannot open the next Raft log segment: writes are blocked");
                 }
                 std::thread::sleep(PAUSE);
             }
@@ -58,7 +58,7 @@ pub fn patiently<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-fn is_for_want_of_descriptors(error: &io::Error) -> bool {
+fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn some_are_kept_for_files() {
-        let check = |limit, expect| assert_eq!(first_kept(limit), expect, "{limit:?}");
+        let check = |limit, expect| assert_eq!(first_reserved(limit), expect, "{limit:?}");
         check(Some(256), 128);
         check(Some(1024), 512);
         check(Some(1_048_576), 1_048_064);
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_file_is_opened_once_there_is_a_descriptor() {
         let tries = Cell::new(0);
-        let opened = patiently(|| {
+        let opened = open_with_retry(|| {
             tries.set(tries.get() + 1);
             match tries.get() {
                 1 => Err(io::Error::from_raw_os_error(libc::EMFILE)),
@@ -89,7 +89,7 @@ mod tests {
             }
         });
         assert_eq!(opened.unwrap(), 3);
-        let refused = patiently(|| Err::<(), _>(io::ErrorKind::NotFound.into()));
+        let refused = open_with_retry(|| Err::<(), _>(io::ErrorKind::NotFound.into()));
         assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

@@ -29,9 +29,9 @@ pub const FOR_STATE: Amount = Amount::new(16 << 20, 16);
 /// What other programs get at a time: little, since whatever fills the disk may take it.
 const FOR_OTHERS: Amount = Amount::new(128 << 10, 4);
 /// What a running member leaves of the reserve for the next starts.
-const KEPT_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
+const RESERVED_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
 /// What other programs leave of it.
-const KEPT_FOR_STORE: Amount = Amount::new(24 << 20, 128);
+const RESERVED_FOR_STORE: Amount = Amount::new(24 << 20, 128);
 /// The wait before a write that found the disk full is tried again.
 const RETRY: Duration = Duration::from_millis(200);
 /// RocksDB looks for space every 5 s: only then is it known whether what was released is enough.
@@ -54,7 +54,7 @@ pub struct DiskStatus {
     pub age: Duration,
 }
 
-/// What a member with a low disk tells the others.
+/// What a member with a low disk sends the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskNotice {
     pub is_low: bool,
@@ -67,7 +67,7 @@ pub struct Disk {
     /// It is low below this; no bytes: it is not measured.
     threshold: Amount,
     reserve: Reserve,
-    known: Mutex<Known>,
+    known: Mutex<DiskState>,
     /// Whether any notice in `known` blocks writes: every write asks.
     refuses_writes: AtomicBool,
     /// Writes that wait for space.
@@ -75,7 +75,7 @@ pub struct Disk {
     closed: AtomicBool,
 }
 
-struct Known {
+struct DiskState {
     free: Amount,
     measured: Instant,
     own: DiskNotice,
@@ -84,7 +84,7 @@ struct Known {
     shared_until: Instant,
 }
 
-impl Known {
+impl DiskState {
     fn members(&self, own: u64, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
         let others = self.notices.iter().map(|(id, (notice, _))| (*id, notice));
         let all = others.chain([(own, &self.own)]);
@@ -115,7 +115,7 @@ impl Disk {
             member: data_dir.identity.member_id,
             threshold: Amount::new(low_below_bytes, limits::DISK_RESERVE_INODES),
             reserve: Reserve::new(data_dir.path(), &data_dir.log()),
-            known: Mutex::new(Known {
+            known: Mutex::new(DiskState {
                 free: Amount::new(u64::MAX, u64::MAX),
                 measured: now,
                 own: DiskNotice::default(),
@@ -141,7 +141,7 @@ impl Disk {
         let free = match Amount::free(&self.path) {
             Ok(free) => free,
             Err(error) => {
-                tracing::warn!(%error, "cannot measure the free space of the disk");
+                tracing::warn!(%error, "failed to measure free disk space");
                 return was_low;
             }
         };
@@ -152,7 +152,8 @@ impl Disk {
         if !is_low {
             self.reserve.fill(free.minus(enough));
         } else if Instant::now() < shared_until {
-            self.reserve.release_if_needed(FOR_OTHERS, KEPT_FOR_STORE);
+            self.reserve
+                .release_if_needed(FOR_OTHERS, RESERVED_FOR_STORE);
         }
         match (was_low, is_low) {
             (false, true) => tracing::error!(free.bytes, free.inodes, "the disk is nearly full"),
@@ -164,7 +165,7 @@ impl Disk {
         is_low
     }
 
-    /// Says whether this member's disk blocks writes, and forgets old notices of others; answers what to tell them.
+    /// Sets whether this member's disk blocks writes, and expires old notices of others; returns the notice to send them.
     pub fn set_blocks_writes(&self, blocks_writes: bool) -> DiskNotice {
         let mut known = self.known.lock();
         known.own.blocks_writes = blocks_writes;
@@ -179,7 +180,7 @@ impl Disk {
         self.review(&mut known);
     }
 
-    fn review(&self, known: &mut Known) {
+    fn review(&self, known: &mut DiskState) {
         let holds = |came: &Instant| came.elapsed() < limits::DISK_NOTICE_HOLDS;
         known.notices.retain(|_, (_, came)| holds(came));
         let blocking = known.members(self.member, |notice| notice.blocks_writes);
@@ -210,7 +211,7 @@ impl Disk {
     }
 
     /// Whether so many bytes, and the files of a flush, can be written without the reserve.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
+    pub fn has_space_for(&self, bytes: u64) -> bool {
         let needed = Amount::new(bytes, FOR_STATE.inodes);
         self.threshold.bytes == 0
             || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
@@ -292,7 +293,7 @@ impl<'a> Wait<'a> {
             self.disk.waiting.fetch_add(1, Ordering::Relaxed);
         }
         if self.released.is_none_or(|at| at.elapsed() >= RELEASE_EVERY) {
-            self.disk.reserve.release(self.needed, KEPT_FOR_STARTS);
+            self.disk.reserve.release(self.needed, RESERVED_FOR_STARTS);
             self.released = Some(std::time::Instant::now());
         }
         true

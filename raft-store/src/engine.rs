@@ -2,6 +2,8 @@
 //!
 //! All families flush together, so that after a crash they are of one moment: that of the applied index among them.
 //! Must not know revisions or Raft.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/backend`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,10 +29,10 @@ pub struct Engine {
     directory: Directory,
 }
 
-/// Where the database lies.
+/// Where the database is stored.
 struct Directory {
     path: PathBuf,
-    /// Another took its place.
+    /// Another database replaced it.
     retired: AtomicBool,
 }
 
@@ -39,7 +41,7 @@ impl Drop for Directory {
         if self.retired.load(Ordering::SeqCst)
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "a replaced state was not removed; the next start will");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove a replaced state directory; the next start retries");
         }
     }
 }
@@ -118,7 +120,7 @@ impl Engine {
         self.block_cache_bytes
     }
 
-    /// Another database took this one's place: its files go when the last view of it does.
+    /// Another database replaced this one: its files are deleted when its last view is dropped.
     pub fn retire(&self) {
         self.directory.retired.store(true, Ordering::SeqCst);
     }

@@ -1,6 +1,8 @@
 //! What a request to the store can fail with: etcd's own texts and gRPC codes.
 //!
 //! Clients tell errors apart by these exact strings (etcd's `rpctypes`), so they are part of the interface.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/api/v3/v3rpc/rpctypes`.
 
 use serde::{Deserialize, Serialize};
 
@@ -56,12 +58,12 @@ pub enum Error {
     RequestTooLarge,
     /// Nothing was changed.
     #[error(
-        "etcdserver: the transaction reads too much: its ranges may answer 64 MiB together; read them by themselves"
+        "etcdserver: the transaction reads too much: its ranges may return 64 MiB in total; read them separately"
     )]
     AnswerTooLarge,
     /// What it reads has grown since it was proposed.
     #[error(
-        "etcdserver: the transaction took effect, but its ranges read too much for an answer: read them by themselves"
+        "etcdserver: the transaction took effect, but its ranges read too much for one response: read them separately"
     )]
     AnswerLost,
     #[error("etcdserver: too many requests")]
@@ -76,7 +78,7 @@ pub enum Error {
     NotLeader { leader: Option<u64> },
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// The leader was lost while the request was under way: whether it took effect is not known.
+    /// The leader was lost while the request was in progress: whether it took effect is not known.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     TimeoutLeaderFailed,
     /// The member has no connection to the leader, or the leader none to a quorum: the outcome is not known.
@@ -125,7 +127,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The gRPC code etcd answers with.
+    /// The gRPC code that etcd returns.
     pub fn code(&self) -> Code {
         match self {
             Error::EmptyKey
@@ -171,7 +173,7 @@ impl Error {
         }
     }
 
-    /// Whether every member would answer the same: an outcome of apply, not of this moment or machine.
+    /// Whether every member would return the same: an outcome of apply, not of this moment or machine.
     pub fn is_deterministic(&self) -> bool {
         !matches!(
             self,

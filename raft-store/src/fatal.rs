@@ -1,4 +1,4 @@
-//! The end of the process when going on could lose or corrupt data.
+//! Exits the process when continuing could lose or corrupt data.
 //!
 //! Not an orderly end on purpose: nothing may be written any more, least of all what destructors would write.
 
@@ -10,9 +10,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub fn end_process(what: &str, error: &dyn Display) -> ! {
     let text = error.to_string();
     let advice = if crate::disk::is_disk_full(error) {
-        "the disk is full: make room and start again; nothing acknowledged is lost"
+        "the disk is full: free up space and restart; no acknowledged write is lost"
     } else {
-        "what is on disk is no longer known to this process: look at the disk, then start again"
+        "the state on disk is unknown to this process: check the disk, then restart"
     };
     tracing::error!(error = text, advice, "{what} failed; ending");
     eprintln!("{what} failed: {text}; ending: {advice}");
@@ -22,5 +22,5 @@ pub fn end_process(what: &str, error: &dyn Display) -> ! {
 /// Runs what others wait for without end: a panic in it is the end of the process.
 pub fn ends_the_process<T>(what: &str, work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|_| end_process(what, &"it ended by a panic, which was printed before"))
+        .unwrap_or_else(|_| end_process(what, &"panicked (see the message above)"))
 }

@@ -1,4 +1,4 @@
-//! Every decoder that faces the network or the disk, fed with foreign bytes: none may panic, loop or ask for memory
+//! Every decoder that faces the network or the disk, fed with arbitrary bytes: none may panic, loop or ask for memory
 //! beyond its input. One row per decoder; a short run of each is a test, `examples/fuzz_decoders.rs` makes long ones.
 //!
 //! The front that clients see has a table of its own, of the same form.

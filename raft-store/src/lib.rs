@@ -1,7 +1,35 @@
 //! A replicated multi-version key-value store: etcd's data model over Raft (openraft) and RocksDB.
 //!
-//! This file is the crate's face. The store knows bytes, revisions and leases; it must not know Kubernetes, nor
+//! This file is the crate's public API. The store knows bytes, revisions and leases; it must not know Kubernetes, nor
 //! gRPC (a front translates). No type of openraft or RocksDB leaves this crate.
+//!
+//! # Design
+//!
+//! **Log** (`log`). One thread drains the queue, writes once, syncs once and completes every waiter (ADR 0018). A failed fsync ends
+//! the process.
+//!
+//! **State** (`mvcc`) is deterministic: no I/O, no clock. RocksDB's own WAL is off; after a crash the Raft log is replayed from the
+//! last flush, and nothing is served before replay has reached the saved commit index. Leases expire only through the log.
+//! Compaction moves a floor, so there is no defragmentation.
+//!
+//! **Writes** (`store::driver`) go to the leader of one term and complete with this member's own apply. They are sent to the next
+//! leader only once it is proven that they are in no log (`store::proposals`). The ranges of a transaction are read only where a
+//! caller waits, and within a budget (`mvcc::read_budget`): a log may hold requests whose responses are larger than memory.
+//!
+//! **Reads** of recent rows come from memory (`mvcc::rows`). A follower asks the leader for one read index for all who wait
+//! (`store::read_index`).
+//!
+//! **Peers** (`peer`) keep one framed, pipelined stream per pair and direction (ADR 0011). `raft::membership` decides, purely,
+//! which changes of members are allowed.
+//!
+//! **Snapshots** (`snapshot`) stream from a pinned view while apply goes on; lagging members and backups share the format. A
+//! received or restored state is built beside the present one and installed by renaming `store.json` (ADR 0012).
+//!
+//! **A full disk** is not replicated (ADR 0062): `disk` holds a reserve, and `store::disk_monitor` transfers leadership.
+//!
+//! `tests/sim` runs whole clusters on one thread in virtual time (ADR 0013); `threads` is the only module that knows of it.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver`.
 
 mod codec;
 mod command;
@@ -24,8 +52,8 @@ mod peer;
 mod planted;
 mod raft;
 mod raise;
-mod refound;
 mod request_size;
+mod restore;
 mod snapshot;
 mod store;
 mod threads;
@@ -33,16 +61,26 @@ mod types;
 mod watch;
 
 pub use config::{Bootstrap, Config, OpenError};
-pub use descriptors::place_for;
+pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};
 pub use metrics::Metrics;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
-pub use refound::{
+pub use restore::{
     NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, force_new_cluster,
     restore, snapshot_status,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
-pub use store::{AutoCompaction, LongRange, Room, Store};
+pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};
 pub use types::*;
 pub use watch::Watcher;
+
+/// The name of [`ResponsePermit`] in 0.2.
+#[deprecated(note = "renamed to `ResponsePermit`")]
+pub type Room = ResponsePermit;
+
+/// The name of [`wait_for_descriptor`] in 0.2.
+#[deprecated(note = "renamed to `wait_for_descriptor`")]
+pub async fn place_for(stream: std::net::TcpStream) -> std::net::TcpStream {
+    wait_for_descriptor(stream).await
+}

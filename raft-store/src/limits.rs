@@ -8,14 +8,14 @@ use std::time::Duration;
 pub const MAX_REQUEST_BYTES: usize = 3 * 512 * 1024;
 /// Most operations in one branch of a transaction (etcd's `--max-txn-ops` default).
 pub const MAX_TXN_OPS: usize = 128;
-/// Largest answer of a transaction, bytes: what its ranges read, together. (etcd sends up to 2 GiB.)
-pub const MAX_TXN_ANSWER_BYTES: usize = 64 * 1024 * 1024;
+/// Largest response of a transaction, bytes: what its ranges read, together. (etcd sends up to 2 GiB.)
+pub const MAX_TXN_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 /// Most that a transaction that writes may read on the way, bytes: all other writes wait for it.
 pub const MAX_TXN_READ_BYTES: usize = 256 * 1024 * 1024;
 /// Single keys that a transaction may read without anybody looking at how large they are.
 pub const FEW_READS: usize = 8;
-/// Answers of transactions that may wait for their clients, together, bytes; those that are short are not counted.
-pub const TXN_ANSWERS_BYTES: usize = 2 * MAX_TXN_ANSWER_BYTES;
+/// Total size of transaction responses that may wait for their clients, bytes; short ones are not counted.
+pub const TXN_RESPONSES_BYTES: usize = 2 * MAX_TXN_RESPONSE_BYTES;
 /// Longest lease, seconds (etcd's `MaxLeaseTTL`).
 pub const MAX_LEASE_TTL_SECONDS: i64 = 9_000_000_000;
 /// Most leases revoked by one proposal when many expire together.
@@ -25,7 +25,7 @@ pub const MAX_EXPIRED_PER_PROPOSAL: usize = 256;
 pub const SHORT_RANGE_KEYS: usize = 500;
 /// Bytes of keys and values that it may meet.
 pub const SHORT_RANGE_BYTES: usize = 256 * 1024;
-/// Keys and values of a range's answer share blocks of this size, bytes: whoever keeps one keeps no more than that.
+/// Keys and values of a range's response share blocks of this size, bytes: whoever keeps one keeps no more than that.
 pub const RANGE_BLOCK_BYTES: usize = 16 * 1024;
 
 /// Pieces in which a longer range is read for a client, bytes.
@@ -37,7 +37,7 @@ pub const MAX_COMMANDS_PER_ENTRY: usize = 1024;
 pub const MAX_BYTES_PER_ENTRY: usize = 1024 * 1024;
 /// Log entries that this member may have proposed and not yet applied.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 2;
-/// Commands that may wait for a place in an entry; beyond it callers get `TooManyRequests`.
+/// Commands that may be queued for an entry; beyond it callers get `TooManyRequests`.
 pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// Bytes of those commands (a single one may be larger).
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
@@ -77,7 +77,7 @@ pub const LOG_SEGMENTS_KEPT: u64 = 3;
 
 /// Most learners that stay learners (etcd's `--max-learners` default).
 pub const MAX_LEARNERS: usize = 1;
-/// A member that was added as a voter becomes one when it lacks at most so many entries.
+/// A member that was added as a voter becomes one when it lags by at most this many entries.
 pub const PROMOTION_LAG_ENTRIES: u64 = 1_000;
 /// How long a request may wait for agreement, beside two election timeouts (as etcd).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,10 +85,10 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Batches of each member that the leader remembers having taken.
 pub const PROPOSALS_REMEMBERED: usize = 256;
 /// Largest message of one who has not said yet who it is, or is no member, bytes.
-pub const PEER_GREETING_BYTES: usize = 64 * 1024;
+pub const PEER_HELLO_BYTES: usize = 64 * 1024;
 /// Largest message between members, bytes.
 pub const PEER_FRAME_BYTES: usize = 64 * 1024 * 1024;
-/// Calls that may be under way on one connection between members.
+/// Calls that may be in progress on one connection between members.
 pub const PEER_CALLS: usize = 1_024;
 /// Messages written to another member by one system call.
 pub const PEER_FRAMES_PER_WRITE: usize = 64;
@@ -96,11 +96,11 @@ pub const PEER_FRAMES_PER_WRITE: usize = 64;
 pub const PEER_BUFFER_BYTES: usize = 32 * 1024;
 /// Connections from other members at one listener.
 pub const PEER_CONNECTIONS: usize = 128;
-/// TLS handshakes of members that may wait to be taken up.
+/// Peer TLS handshakes that may wait to be accepted.
 pub const PEER_HANDSHAKES: usize = 16;
-/// Appends that may be under way to one member.
+/// Appends that may be in progress to one member.
 pub const PEER_APPENDS: usize = 64;
-/// How long a follower for which nobody waits may not know that entries are committed: the next ones mostly tell it.
+/// How long the commit notice to a follower for which nobody waits may be delayed: the next entries usually carry it.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 /// An append carries entries up to this size (and at least one), bytes.
 pub const PEER_APPEND_BYTES: usize = 1024 * 1024;
@@ -120,13 +120,13 @@ pub const WATCH_BATCH_BYTES: usize = 1024 * 1024;
 
 /// So many watchers of the same change are a crowd: telling them takes longer than making the change.
 pub const WATCH_CROWD: usize = 16;
-/// Changes that a crowd is to be told of are gathered for so long: else nothing but telling it would be done.
+/// Changes that a crowd is to be notified of are gathered for so long: else nothing but telling it would be done.
 pub const WATCH_CROWD_PAUSE: Duration = Duration::from_millis(1);
 
 /// Revisions cleaned up by one background compaction step.
 pub const COMPACTION_STEP_REVISIONS: usize = 1_000;
 
-/// Rows kept in memory because they were written or read lately, bytes: keys and values of living keys, and their places.
+/// Rows cached because they were written or read recently, bytes: keys and values of live keys, and their slots.
 pub const KNOWN_ROWS_BYTES: usize = 8 * 1024 * 1024;
 /// Largest row that is kept, bytes.
 pub const KNOWN_ROW_BYTES: usize = 64 * 1024;
@@ -161,7 +161,7 @@ pub const SCAN_READAHEAD_BYTES: usize = 512 * 1024;
 pub const QUOTA_BACKEND_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 /// The state is measured again after writes of this size, bytes.
 pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
-/// Free space below which a disk is low, bytes: room for the log and for flushes under way.
+/// Free space below which a disk is low, bytes: enough for the log and for flushes in progress.
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// Free inodes below which it is low.
 pub const DISK_RESERVE_INODES: u64 = 256;
@@ -169,7 +169,7 @@ pub const DISK_RESERVE_INODES: u64 = 256;
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 /// Inodes that are held for it.
 pub const BALLAST_INODES: u64 = 192;
-/// How long a member's word about its disk counts, and its response to another's.
+/// How long a member's notice about its disk stays valid, and its response to another's.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
 /// Time between two looks at the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -183,3 +183,15 @@ pub const HEARTBEAT: Duration = Duration::from_millis(100);
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Linearizable reads that may wait for a round; further ones wait to be let in.
 pub const MAX_QUEUED_READS: usize = 16_384;
+
+/// The name of [`MAX_TXN_RESPONSE_BYTES`] in 0.2.
+#[deprecated(note = "renamed to `MAX_TXN_RESPONSE_BYTES`")]
+pub const MAX_TXN_ANSWER_BYTES: usize = MAX_TXN_RESPONSE_BYTES;
+
+/// The name of [`TXN_RESPONSES_BYTES`] in 0.2.
+#[deprecated(note = "renamed to `TXN_RESPONSES_BYTES`")]
+pub const TXN_ANSWERS_BYTES: usize = TXN_RESPONSES_BYTES;
+
+/// The name of [`PEER_HELLO_BYTES`] in 0.2.
+#[deprecated(note = "renamed to `PEER_HELLO_BYTES`")]
+pub const PEER_GREETING_BYTES: usize = PEER_HELLO_BYTES;

@@ -2,11 +2,13 @@
 //!
 //! `record` is the format, `segment` the files, `spare` makes them ready, `appender` writes to the last one, `recover` is what
 //! a start finds, `flusher` the only writer, `storage` the face towards openraft. Must not know what the entries mean.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/wal`.
 
 mod appender;
 pub mod entry;
 mod flusher;
-mod foreign;
+mod fuzzing;
 mod offline;
 mod record;
 mod recover;
@@ -17,7 +19,7 @@ mod spare;
 mod state;
 mod storage;
 
-pub use foreign::{recover_foreign, reseal, sample_segments};
+pub use fuzzing::{fix_checksums, recover_foreign, sample_segments};
 pub use offline::Offline;
 pub use record::{decode_foreign, sample_records};
 pub use segment::preallocate;

@@ -3,6 +3,8 @@
 //!
 //! What changes with every command is counted where it happens, once per batch where that will do; what can be looked up is
 //! looked up when the metrics are read ([`crate::Store::metrics`]).
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/metrics.go`.
 
 use std::time::Duration;
 
@@ -160,9 +162,9 @@ impl Metrics {
             match outcome {
                 Outcome::Put(_) => sum.puts += 1,
                 Outcome::DeleteRange(_) => sum.deletes += 1,
-                Outcome::Txn(answer) => {
+                Outcome::Txn(reply) => {
                     let mut own = Operations::default();
-                    own.add(&answer.responses);
+                    own.add(&reply.responses);
                     sum.txns += u64::from(own.puts + own.deletes + own.ranges > 1);
                     sum.puts += own.puts;
                     sum.deletes += own.deletes;
@@ -219,9 +221,9 @@ impl Operations {
 }
 
 /// Adds metrics under one prefix.
-struct Under<'a>(&'a mut Registry);
+struct Prefixed<'a>(&'a mut Registry);
 
-impl Under<'_> {
+impl Prefixed<'_> {
     fn add(&mut self, name: &str, help: &str, metric: &(impl Metric + Clone)) -> &mut Self {
         self.0.register(name, help, metric.clone());
         self
@@ -243,23 +245,23 @@ impl Metrics {
     }
 
     fn register_raft_and_disk(&self, registry: &mut Registry) {
-        Under(registry.sub_registry_with_prefix("etcd_server")).add(
+        Prefixed(registry.sub_registry_with_prefix("etcd_server")).add(
             "proposals_failed",
-            "Commands that were not decided in time",
+            "Proposals that timed out",
             &self.proposals_failed,
         );
-        Under(registry.sub_registry_with_prefix("etcd_disk"))
+        Prefixed(registry.sub_registry_with_prefix("etcd_disk"))
             .seconds(
                 "wal_fsync_duration",
-                "Time of the log's fdatasync",
+                "Latency of the Raft log's fdatasync",
                 &self.fsync_seconds,
             )
             .seconds(
                 "backend_commit_duration",
-                "Time to write what was applied into the state's database",
+                "Latency of commits to the state database",
                 &self.commit_seconds,
             );
-        Under(registry.sub_registry_with_prefix("etcd_network_peer"))
+        Prefixed(registry.sub_registry_with_prefix("etcd_network_peer"))
             .add(
                 "sent_bytes",
                 "Bytes sent to another member",
@@ -272,13 +274,13 @@ impl Metrics {
             )
             .seconds(
                 "round_trip_time",
-                "Time in which another member answers a heartbeat of this leader",
+                "Round-trip time of this leader's heartbeats to a peer",
                 &self.peer_round_trips,
             );
     }
 
     fn register_mvcc(&self, registry: &mut Registry) {
-        Under(registry.sub_registry_with_prefix("etcd_mvcc"))
+        Prefixed(registry.sub_registry_with_prefix("etcd_mvcc"))
             .add("put", "Puts applied here", &self.puts)
             .add("delete", "Deletes of ranges applied here", &self.deletes)
             .add("range", "Ranges read here", &self.ranges)
@@ -287,46 +289,42 @@ impl Metrics {
                 "Transactions of several operations seen here",
                 &self.txns,
             );
-        Under(registry.sub_registry_with_prefix("etcd_debugging_mvcc"))
+        Prefixed(registry.sub_registry_with_prefix("etcd_debugging_mvcc"))
             .add("watcher_total", "Watchers", &self.watchers)
             .add(
                 "slow_watcher_total",
-                "Watchers that are behind and read history",
+                "Slow watchers, which are catching up from history",
                 &self.slow_watchers,
             )
             .add(
                 "pending_events_total",
-                "Events that wait for watchers to take them",
+                "Events pending delivery to watchers",
                 &self.pending_events,
             )
             .add("events", "Events handed to watchers", &self.watch_events)
             .add("current_revision", "Revision applied", &self.revision)
             .add(
                 "compact_revision",
-                "Floor of history",
+                "Revision of the last compaction",
                 &self.compacted_revision,
             );
-        Under(registry.sub_registry_with_prefix("etcd_debugging_lease"))
+        Prefixed(registry.sub_registry_with_prefix("etcd_debugging_lease"))
             .add("granted", "Leases granted", &self.leases_granted)
             .add(
                 "renewed",
                 "Leases renewed by this leader",
                 &self.leases_renewed,
             )
-            .add(
-                "revoked",
-                "Leases that ended, in whichever way",
-                &self.leases_revoked,
-            );
-        Under(registry.sub_registry_with_prefix("etcd_debugging_server_lease")).add(
+            .add("revoked", "Leases revoked or expired", &self.leases_revoked);
+        Prefixed(registry.sub_registry_with_prefix("etcd_debugging_server_lease")).add(
             "expired",
-            "Leases that this leader let expire",
+            "Leases expired by this leader",
             &self.leases_expired,
         );
     }
 
     fn register_own(&self, registry: &mut Registry) {
-        Under(registry.sub_registry_with_prefix("xebec_store"))
+        Prefixed(registry.sub_registry_with_prefix("xebec_store"))
             .add(
                 "commands_applied",
                 "Commands applied for callers of this member",
@@ -334,22 +332,22 @@ impl Metrics {
             )
             .add(
                 "commands_refused",
-                "Commands refused because too many waited",
+                "Proposals rejected because the queue was full",
                 &self.proposals_refused,
             )
             .add(
                 "queued_commands",
-                "Commands that wait for a place in a log entry",
+                "Proposals queued for a log entry",
                 &self.queued_commands,
             )
             .add(
                 "queued_command_bytes",
-                "Their bytes",
+                "Bytes of proposals queued for a log entry",
                 &self.queued_command_bytes,
             )
             .add(
                 "queued_reads",
-                "Linearizable reads that wait for a round",
+                "Linearizable reads waiting for a ReadIndex round",
                 &self.queued_reads,
             )
             .add(
@@ -359,7 +357,7 @@ impl Metrics {
             )
             .seconds(
                 "command_duration",
-                "Time from the arrival of an entry's first command to its answer",
+                "Time from the arrival of an entry's first command to its response",
                 &self.command_seconds,
             )
             .seconds(
@@ -374,10 +372,10 @@ impl Metrics {
             )
             .add(
                 "watch_queue_overflows",
-                "Times that a watcher's queue was given up for history",
+                "Overflows of a watcher's queue, after which it reads history",
                 &self.watch_overflows,
             )
-            .add("leases", "Leases that live", &self.leases);
+            .add("leases", "Active leases", &self.leases);
     }
 }
 

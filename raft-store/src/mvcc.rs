@@ -1,10 +1,11 @@
-//! The deterministic core: commands in, new state, answers and events out.
+//! The deterministic core: commands in, new state, responses and events out.
 //!
 //! No I/O but through [`engine::Read`], no clock, no randomness: every member that applies the same commands in the
 //! same order holds the same state, and a simulator can drive it from a seed. Must not know Raft or RocksDB.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc`.
 
 pub mod alarm;
-pub mod allowance;
 pub mod apply;
 pub mod compact;
 pub mod engine;
@@ -16,6 +17,7 @@ mod model_test;
 pub mod range;
 #[cfg(test)]
 mod range_test;
+pub mod read_budget;
 pub mod record;
 pub mod rows;
 pub mod txn;
@@ -26,7 +28,7 @@ use engine::EngineError;
 
 /// Which revisions a view holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Horizon {
+pub struct RevisionBounds {
     /// The newest revision.
     pub revision: i64,
     /// The floor; 0 if nothing was compacted.
@@ -36,7 +38,7 @@ pub struct Horizon {
 /// Why the core did not do what it was asked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Deterministic: the answer of every member.
+    /// Deterministic: the response of every member.
     #[error(transparent)]
     Refused(#[from] Error),
     /// This machine's: applying must stop.

@@ -2,13 +2,15 @@
 //!
 //! `net` makes streams of bytes (TCP, TLS, or a simulator's), `frame` cuts them into checked frames, `connection` and
 //! `link` are the calling side, `server` the called one, `message` what is said. Every connection begins with a
-//! greeting that names protocol, cluster, caller and called; whoever it does not fit is refused. Must not know
+//! handshake that names protocol, cluster, caller and called; whoever it does not fit is refused. Must not know
 //! what a call means.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp`.
 
 mod connection;
-mod foreign;
 mod frame;
-mod greeting;
+mod fuzzing;
+mod handshake;
 mod link;
 mod message;
 mod net;
@@ -16,14 +18,14 @@ mod server;
 mod tls;
 
 pub use connection::Connection;
-pub use foreign::{decode_foreign_frame, sample_append, sample_frame};
 pub use frame::Kind;
-pub use greeting::{Hello, Me, Refusal};
+pub use fuzzing::{decode_foreign_frame, sample_append, sample_frame};
+pub use handshake::{Hello, LocalMember, Rejection};
 pub use link::{Link, PeerError, Peers, introduce};
 pub use message::{
-    decode_append, decode_append_answer, decode_proposal, encode_append, encode_append_answer,
+    decode_append, decode_append_response, decode_proposal, encode_append, encode_append_response,
     encode_proposal,
 };
 pub use net::{PeerListener, PeerNetwork, PeerStream};
-pub use server::{Answer, Service, serve};
+pub use server::{Reply, Service, serve};
 pub use tls::{PeerTls, Tcp};

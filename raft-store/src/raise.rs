@@ -1,4 +1,4 @@
-//! A watched number that only grows: whoever follows it is woken for news, not for what is older.
+//! A watched number that only grows: its subscribers are woken for higher values only.
 
 use tokio::sync::watch::Sender;
 

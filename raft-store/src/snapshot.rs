@@ -2,17 +2,19 @@
 //!
 //! `format` is the encoding, `source` makes the stream from a consistent view, `file` reads and verifies, `receive`
 //! takes chunks in, `load` builds a state directory. Must not know who carries the bytes.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/snap`.
 
 mod file;
-mod foreign;
 mod format;
+mod fuzzing;
 mod load;
 mod receive;
 mod source;
 
 pub use file::{Summary, verify};
-pub use foreign::{reseal, sample_file};
 pub use format::{Header, decode_foreign_block, encode_rows};
+pub use fuzzing::{fix_checksums, sample_file};
 pub use load::load;
 pub use receive::{Received, Receiver};
 pub use source::{SnapshotStream, Source};

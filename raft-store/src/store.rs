@@ -1,27 +1,29 @@
 //! The store's handle: checks a request, then reads the view or proposes a command.
 //!
 //! Here the parts meet (`open`); rules of the data model are in `mvcc`, of agreement in `raft`.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/v3_server.go`.
 
 mod alarms;
-mod answers;
 mod auto_compaction;
 mod bootstrap;
 mod compaction;
 mod corruption;
 mod disk_monitor;
 pub(crate) mod driver;
-mod gather;
 #[cfg(test)]
-mod large_answer_test;
+mod large_response_test;
 pub(crate) mod leader_leases;
 mod leases;
 pub(crate) mod lessor;
+mod linger;
 mod long_range;
 mod members;
 mod open;
 pub(crate) mod proposals;
 mod quota;
 pub(crate) mod read_index;
+mod response_budget;
 mod to_leader;
 
 use std::fmt;
@@ -45,8 +47,6 @@ use crate::request_size::request_size;
 use crate::snapshot::Source;
 use crate::watch::Hub;
 use crate::*;
-use answers::Answers;
-pub use answers::Room;
 pub use auto_compaction::AutoCompaction;
 use leader_leases::LeaderLeases;
 use lessor::Lessor;
@@ -54,6 +54,8 @@ pub use long_range::LongRange;
 use proposals::Proposals;
 use quota::Quota;
 use read_index::ReadIndex;
+use response_budget::ResponseBudget;
+pub use response_budget::ResponsePermit;
 use to_leader::ToLeader;
 
 /// One member of the store. Cheap to clone; the last clone that goes away stops it.
@@ -75,7 +77,7 @@ struct Inner {
     lessor: Arc<Lessor>,
     leases: Arc<LeaderLeases>,
     to_leader: ToLeader,
-    answers: Answers,
+    response_budget: ResponseBudget,
     leadership: Receiver<Leadership>,
     cleaned: Receiver<i64>,
     /// Tasks that end with the member.
@@ -127,7 +129,7 @@ impl Store {
         self.inner.metrics.ranges.inc();
         let (view, known) = self.known_range(request)?;
         match known {
-            Some(answer) => Ok(answer),
+            Some(reply) => Ok(reply),
             None => Ok(range::range(&view.snapshot, view.horizon, request)?),
         }
     }
@@ -157,11 +159,11 @@ impl Store {
         }
         drop(rows);
         Ok(Some(
-            few.answer(view.horizon, request).map_err(Failure::from)?,
+            few.respond(view.horizon, request).map_err(Failure::from)?,
         ))
     }
 
-    /// The answer, if all rows that it needs are known; and the view that it is of.
+    /// The response, if all rows that it needs are known; and the view that it is of.
     fn known_range(
         &self,
         request: &RangeRequest,
@@ -175,37 +177,52 @@ impl Store {
 
     /// Runs a transaction. One that cannot write is answered as a read.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.txn_with_room(request).await.map(|(answer, _)| answer)
+        self.txn_with_permit(request).await.map(|(reply, _)| reply)
     }
 
-    /// As [`Store::txn`], with the room that its answer takes: long ones of many clients wait for each other.
-    pub async fn txn_with_room(&self, request: TxnRequest) -> Result<(TxnResponse, Room), Error> {
+    /// As [`Store::txn`], with the permit that its response holds: long responses of many clients wait for each other.
+    pub async fn txn_with_permit(
+        &self,
+        request: TxnRequest,
+    ) -> Result<(TxnResponse, ResponsePermit), Error> {
         validate::txn(&request, self.inner.config.max_txn_ops)?;
         if request.fence.is_none() && txn::is_read_only(&request) {
             if !txn::is_serializable(&request) {
                 self.inner.read_index.wait().await?;
             }
             self.check_whole()?;
-            let room = self.room(&request).await?;
+            let permit = self.acquire_permit(&request).await?;
             let view = self.inner.view.load();
-            let answer = txn::read_only(&view.snapshot, view.horizon, &request)?;
-            self.inner.metrics.note_read_only(&answer.responses);
-            return Ok((answer, room));
+            let reply = txn::read_only(&view.snapshot, view.horizon, &request)?;
+            self.inner.metrics.note_read_only(&reply.responses);
+            return Ok((reply, permit));
         }
-        let room = self.room(&request).await?;
+        let permit = self.acquire_permit(&request).await?;
         match self.propose(Command::Txn(request)).await? {
-            Outcome::Txn(response) => Ok((response, room)),
-            other => unreachable!("a transaction was answered by {other:?}"),
+            Outcome::Txn(response) => Ok((response, permit)),
+            other => unreachable!("unexpected outcome of a transaction: {other:?}"),
         }
     }
 
-    /// Refuses a transaction whose answer would be too large, and waits for the room of one that is long.
-    async fn room(&self, request: &TxnRequest) -> Result<Room, Error> {
+    /// The name of [`Self::txn_with_permit`] in 0.2.
+    ///
+    /// # Errors
+    /// As [`Self::txn`].
+    #[deprecated(note = "renamed to `txn_with_permit`")]
+    pub async fn txn_with_room(
+        &self,
+        request: TxnRequest,
+    ) -> Result<(TxnResponse, ResponsePermit), Error> {
+        self.txn_with_permit(request).await
+    }
+
+    /// Refuses a transaction whose response would be too large, and waits for a permit for one that is long.
+    async fn acquire_permit(&self, request: &TxnRequest) -> Result<ResponsePermit, Error> {
         let bytes = {
             let view = self.inner.view.load();
             txn::measure(&view.snapshot, view.horizon, request)?
         };
-        self.inner.answers.room(bytes).await
+        self.inner.response_budget.acquire(bytes).await
     }
 
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse, Error> {
@@ -215,11 +232,11 @@ impl Store {
         }
         match self.propose(Command::Put(request)).await? {
             Outcome::Put(response) => Ok(response),
-            other => unreachable!("a put was answered by {other:?}"),
+            other => unreachable!("unexpected outcome of a put: {other:?}"),
         }
     }
 
-    /// The planted bug: answers before anything is agreed on.
+    /// The planted bug: responds before anything is committed.
     fn put_some_time(&self, request: PutRequest) -> PutResponse {
         let store = self.clone();
         tokio::spawn(async move { store.propose(Command::Put(request)).await });
@@ -236,7 +253,7 @@ impl Store {
         validate::delete_range(&request)?;
         match self.propose(Command::DeleteRange(request)).await? {
             Outcome::DeleteRange(response) => Ok(response),
-            other => unreachable!("a delete was answered by {other:?}"),
+            other => unreachable!("unexpected outcome of a delete: {other:?}"),
         }
     }
 
@@ -244,7 +261,7 @@ impl Store {
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<CompactResponse, Error> {
         let response = match self.propose(Command::Compact { revision }).await? {
             Outcome::Compact(response) => response,
-            other => unreachable!("a compaction was answered by {other:?}"),
+            other => unreachable!("unexpected outcome of a compaction: {other:?}"),
         };
         if physical {
             let mut cleaned = self.inner.cleaned.clone();
@@ -260,7 +277,7 @@ impl Store {
         if request_size(&command) > self.inner.config.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }
-        self.check_room(&command).await?;
+        self.check_space(&command).await?;
         self.inner.proposals.propose(command).await
     }
 
@@ -280,7 +297,7 @@ impl Store {
         self.inner.view.load().horizon.compacted
     }
 
-    /// Follows the applied revision, each after its events were handed to the watchers' queues.
+    /// Watches the applied revision; each is published after its events were handed to the watchers' queues.
     pub fn applied(&self) -> Receiver<i64> {
         self.inner.hub.dispatched()
     }
@@ -295,7 +312,7 @@ impl Store {
         self.inner.proposals.pending()
     }
 
-    /// Follows who leads.
+    /// Watches leadership.
     pub fn leadership(&self) -> Receiver<Leadership> {
         self.inner.leadership.clone()
     }
@@ -433,7 +450,7 @@ impl Store {
             Ok(Ok(())) => {}
             other => tracing::warn!(
                 ?other,
-                "the state was not flushed; the next start replays the log"
+                "failed to flush the state; the next start replays the log"
             ),
         }
     }

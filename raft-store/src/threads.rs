@@ -54,12 +54,12 @@ pub fn spawn_blocking<T: Send + 'static>(
 }
 
 /// A future that runs beside everything else: on a thread and a runtime of its own.
-pub enum Beside {
+pub enum Background {
     Thread(std::thread::JoinHandle<()>),
     Task(JoinHandle<()>),
 }
 
-impl Beside {
+impl Background {
     /// Starts it on a thread of that name.
     pub fn start<F>(name: &str, make: impl FnOnce() -> F + Send + 'static) -> io::Result<Self>
     where

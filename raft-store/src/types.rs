@@ -1,6 +1,8 @@
-//! The plain request and response types of the store's face.
+//! The plain request and response types of the store's public API.
 //!
 //! They follow etcd v3's messages in meaning, hold `Bytes`, and know neither protobuf nor Raft nor RocksDB.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/api/v3/etcdserverpb`.
 
 use std::sync::OnceLock;
 
@@ -98,7 +100,7 @@ impl KeyRange {
         Self { key, end }
     }
 
-    /// Whether `key` lies in this range.
+    /// Whether `key` is in this range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             RangeEnd::Single => self.key == key,
@@ -136,7 +138,7 @@ pub struct RangeRequest {
     pub revision: i64,
     pub sort_target: SortTarget,
     pub sort_order: SortOrder,
-    /// Answer from this member's state without asking the leader; ignored inside a transaction.
+    /// Read this member's state without asking the leader; ignored inside a transaction.
     pub serializable: bool,
     pub keys_only: bool,
     pub count_only: bool,
@@ -148,10 +150,10 @@ pub struct RangeRequest {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// The store's revision when the answer was taken (not the one asked for).
+    /// The store's revision when the response was taken (not the one asked for).
     pub revision: i64,
     pub kvs: Vec<KeyValue>,
-    /// `limit` cut the answer short.
+    /// `limit` cut the response short.
     pub more: bool,
     /// Keys in the range, whatever the limit and filters.
     pub count: i64,
@@ -163,7 +165,7 @@ pub struct PutRequest {
     pub value: Bytes,
     /// 0 = no lease; detaches the one the key had.
     pub lease: i64,
-    /// Answer the key's previous state.
+    /// Return the key's previous state.
     pub prev_kv: bool,
     /// Keep the current value; the key must exist and `value` be empty.
     pub ignore_value: bool,
@@ -180,7 +182,7 @@ pub struct PutResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteRangeRequest {
     pub range: KeyRange,
-    /// Answer the deleted keys.
+    /// Return the deleted keys.
     pub prev_kv: bool,
 }
 
@@ -353,7 +355,7 @@ pub struct Event {
     pub kv: KeyValue,
     /// State before the change. Absent for a create and when compacted; may be there even if nobody asked.
     pub prev_kv: Option<KeyValue>,
-    /// Room for a front's encoding of this event (without `prev_kv`), made by the first who needs it.
+    /// Cache for a front's encoding of this event (without `prev_kv`), filled by the first that needs it.
     pub encoded: OnceLock<Bytes>,
 }
 
@@ -368,7 +370,7 @@ impl Event {
 #[derive(Clone, Debug, Default)]
 pub struct WatchRequest {
     pub range: KeyRange,
-    /// First revision to deliver; 0 = from now on (the current revision + 1); may lie in the future.
+    /// First revision to deliver; 0 = from now on (the current revision + 1); may be in the future.
     pub start_revision: i64,
     /// Fill in `prev_kv` also for events read from history.
     pub prev_kv: bool,

@@ -2,6 +2,8 @@
 //!
 //! `ring` keeps recent revisions, `index` finds who is concerned, `hub` hands out, `history` reads what is older,
 //! `watcher` is the receiving end. Must not know Raft.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/watchable_store.go`.
 
 mod history;
 mod hub;

@@ -1,4 +1,4 @@
-//! Files that get their name only when they are whole and on the disk: a crash leaves the old one or the new one.
+//! Atomic file replacement (write, fsync, rename): a crash leaves either the old file or the new one.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ pub struct Error {
     pub source: io::Error,
 }
 
-/// Keeps the kind, so that a full disk can be told from other causes.
+/// Keeps the kind, so that a full disk can be distinguished from other causes.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::new(error.source.kind(), format!("{error}: {}", error.source))
@@ -84,7 +84,7 @@ fn explain<T>(action: &'static str, path: &Path, outcome: io::Result<T>) -> Resu
     })
 }
 
-/// Whether the file is durably there with this content, and with `mode` but for what a umask takes from others.
+/// Whether the file is durably there with this content, and with `mode` except for what a umask takes from others.
 fn is_there(target: &Path, bytes: &[u8], mode: u32) -> io::Result<bool> {
     let found = fs::symlink_metadata(target)?;
     let similar = found.is_file() && found.len() == bytes.len() as u64;

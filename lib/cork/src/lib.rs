@@ -1,4 +1,4 @@
-//! A connection's writes, held back until its owner says so: many small answers then cost one system call.
+//! A connection's writes, held back until its owner says so: many small responses then cost one system call.
 //!
 //! HTTP/2 flushes whenever it has nothing more to say; only the connection's loop knows that more is to come at once.
 //! Must not know HTTP.
@@ -14,10 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// What comes in one piece of this size is not copied if nothing is held before it.
 const DIRECT_BYTES: usize = 16 * 1024;
-/// Room kept for the next round, bytes.
-const KEPT_BYTES: usize = 16 * 1024;
+/// Capacity retained for the next round, bytes.
+const RETAINED_BYTES: usize = 16 * 1024;
 
-struct Held<IO> {
+struct Buffered<IO> {
     io: IO,
     out: Vec<u8>,
     /// Bytes of `out` that were written.
@@ -26,23 +26,23 @@ struct Held<IO> {
 }
 
 /// The connection as HTTP/2 sees it: its flushes do nothing.
-pub struct Corked<IO>(Arc<Mutex<Held<IO>>>);
+pub struct Corked<IO>(Arc<Mutex<Buffered<IO>>>);
 
 /// The owner's end: flushes.
-pub struct Cork<IO>(Arc<Mutex<Held<IO>>>);
+pub struct Cork<IO>(Arc<Mutex<Buffered<IO>>>);
 
 /// Once `limit` bytes are held back, writing waits for the peer.
 pub fn cork<IO>(io: IO, limit: usize) -> (Corked<IO>, Cork<IO>) {
-    let held = Arc::new(Mutex::new(Held {
+    let buffered = Arc::new(Mutex::new(Buffered {
         io,
         out: Vec::new(),
         written: 0,
         limit,
     }));
-    (Corked(held.clone()), Cork(held))
+    (Corked(buffered.clone()), Cork(buffered))
 }
 
-impl<IO: AsyncWrite + Unpin> Held<IO> {
+impl<IO: AsyncWrite + Unpin> Buffered<IO> {
     fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.out.len() {
             let rest = &self.out[self.written..];
@@ -52,14 +52,14 @@ impl<IO: AsyncWrite + Unpin> Held<IO> {
             }
         }
         self.out.clear();
-        self.out.shrink_to(KEPT_BYTES);
+        self.out.shrink_to(RETAINED_BYTES);
         self.written = 0;
         Poll::Ready(Ok(()))
     }
 }
 
 impl<IO: AsyncWrite + Unpin> Cork<IO> {
-    /// Runs `work`, which owns the other end. What it writes leaves once the tasks that are ready have had their turn: they may
+    /// Runs `work`, which owns the other end. What it writes leaves once the tasks that are ready have run: they may
     /// have more to say.
     ///
     /// # Errors
@@ -87,9 +87,9 @@ impl<IO: AsyncWrite + Unpin> Cork<IO> {
 
     /// Sends what was held back.
     pub fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut held = self.0.lock();
-        ready!(held.poll_write_out(cx))?;
-        Pin::new(&mut held.io).poll_flush(cx)
+        let mut buffered = self.0.lock();
+        ready!(buffered.poll_write_out(cx))?;
+        Pin::new(&mut buffered.io).poll_flush(cx)
     }
 }
 
@@ -117,16 +117,16 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
         cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut held = self.0.lock();
+        let mut buffered = self.0.lock();
         let len = pieces.iter().map(|piece| piece.len()).sum();
-        if held.out.len() + len > held.limit {
-            ready!(held.poll_write_out(cx))?;
+        if buffered.out.len() + len > buffered.limit {
+            ready!(buffered.poll_write_out(cx))?;
         }
-        if held.out.is_empty() && len >= DIRECT_BYTES {
-            return Pin::new(&mut held.io).poll_write_vectored(cx, pieces);
+        if buffered.out.is_empty() && len >= DIRECT_BYTES {
+            return Pin::new(&mut buffered.io).poll_write_vectored(cx, pieces);
         }
         for piece in pieces {
-            held.out.extend_from_slice(piece);
+            buffered.out.extend_from_slice(piece);
         }
         Poll::Ready(Ok(len))
     }
@@ -140,9 +140,9 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut held = self.0.lock();
-        ready!(held.poll_write_out(cx))?;
-        Pin::new(&mut held.io).poll_shutdown(cx)
+        let mut buffered = self.0.lock();
+        ready!(buffered.poll_write_out(cx))?;
+        Pin::new(&mut buffered.io).poll_shutdown(cx)
     }
 }
 

@@ -26,7 +26,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Where one part reports. It passes until it is told otherwise.
+/// Where one part reports. It passes until a failure is reported.
 #[derive(Clone, Debug)]
 pub struct Check {
     health: Health,

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// How long a slow peer has for the last bytes. kubectl gives up by itself after a minute without an answer to its pings.
+/// How long a slow peer has for the last bytes. kubectl gives up by itself after a minute without a response to its pings.
 const LINGER: Duration = Duration::from_secs(60);
 /// Bytes that are carried at a time.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -19,33 +19,33 @@ const CHUNK_BYTES: usize = 32 << 10;
 pub async fn join(a: impl AsyncRead + AsyncWrite, b: impl AsyncRead + AsyncWrite) {
     let ((from_a, to_a), (from_b, to_b)) = (split(a), split(b));
     let broke = Notify::new();
-    let both = async { tokio::join!(carry(from_a, to_b, &broke), carry(from_b, to_a, &broke)) };
-    let patience = async {
+    let both = async { tokio::join!(copy(from_a, to_b, &broke), copy(from_b, to_a, &broke)) };
+    let deadline = async {
         broke.notified().await;
         sleep(LINGER).await;
     };
     tokio::select! {
         _ = both => {}
-        () = patience => {}
+        () = deadline => {}
     }
 }
 
 /// Reads to the end, also when nothing can be delivered any more.
-async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, broke: &Notify) {
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, broke: &Notify) {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-    let tell = |error: &std::io::Error| {
-        tracing::debug!(%error, "one side of a joined connection broke");
+    let report = |error: &std::io::Error| {
+        tracing::debug!(%error, "one side of a proxied connection failed");
         broke.notify_one();
     };
     let mut delivers = true;
-    while let Ok(1..) = from.read_buf(&mut chunk).await.inspect_err(tell) {
+    while let Ok(1..) = from.read_buf(&mut chunk).await.inspect_err(report) {
         if delivers {
             let sent = async { to.write_all(&chunk).await.and(to.flush().await) };
-            delivers = sent.await.inspect_err(tell).is_ok();
+            delivers = sent.await.inspect_err(report).is_ok();
         }
         chunk.clear();
     }
-    let _ = to.shutdown().await.inspect_err(tell);
+    let _ = to.shutdown().await.inspect_err(report);
 }
 
 /// After the last message to a peer: throws its messages away until it has ended, too.
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_way_ends_by_itself_and_takes_its_time() -> io::Result<()> {
+    async fn each_direction_closes_independently() -> io::Result<()> {
         let ((mut client, near), (far, mut server)) = (duplex(8), duplex(8));
         tokio::spawn(join(near, far));
         client.write_all(b"ask").await?;

@@ -4,6 +4,16 @@
 use std::io;
 use std::path::Path;
 
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum DecodeError {
+    #[error("this is neither UTF-8 nor UTF-16")]
+    UnknownEncoding,
+    #[error("this is damaged UTF-16")]
+    Utf16,
+    #[error("line {line} is not UTF-8")]
+    Utf8 { line: usize },
+}
+
 /// The file's text, with `\n` as the line end.
 ///
 /// # Errors
@@ -15,11 +25,11 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     })
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
+fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     // As YAML tells them apart: without a mark, the first character is ASCII.
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => {
-            return Err("this is neither UTF-8 nor UTF-16".to_owned());
+            return Err(DecodeError::UnknownEncoding);
         }
         [0xFF, 0xFE, ..] | [_, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0xFE, 0xFF, ..] | [0, _, ..] => utf16(bytes, u16::from_be_bytes)?,
@@ -30,21 +40,21 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     Ok(text.replace('\r', "\n").replace("\n\u{feff}", "\n"))
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (pairs, odd) = bytes.as_chunks();
     let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
     match (text, odd) {
         (Ok(text), []) => Ok(text),
-        _ => Err("this is damaged UTF-16".to_owned()),
+        _ => Err(DecodeError::Utf16),
     }
 }
 
 /// A comment may be in a legacy code page. A value may not: which page it is would be a guess.
-fn utf8(bytes: &[u8]) -> Result<String, String> {
+fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
         let damaged = line.utf8_chunks().find(|chunk| !chunk.invalid().is_empty());
         if damaged.is_some_and(|chunk| !ends_in_comment(chunk.valid())) {
-            return Err(format!("line {} is not UTF-8", number + 1));
+            return Err(DecodeError::Utf8 { line: number + 1 });
         }
     }
     Ok(String::from_utf8_lossy(bytes).into_owned())
@@ -89,7 +99,8 @@ mod tests {
             (b"a\0\0\0", Err("this is neither UTF-8 nor UTF-16")),
         ];
         for (bytes, expect) in cases {
-            assert_eq!(decode(bytes).as_deref().map_err(String::as_str), expect);
+            let found = decode(bytes).map_err(|error| error.to_string());
+            assert_eq!(found.as_deref().map_err(String::as_str), expect);
         }
     }
 }

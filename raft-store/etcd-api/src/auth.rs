@@ -1,5 +1,7 @@
 //! The Auth service: there are no users and roles. Every call is refused with what restricts clients instead; to say that
 //! authentication is off would let a client with a password believe that it is checked.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/auth.go`.
 
 use tonic::{Request, Response, Status};
 use xebec_proto::etcdserverpb as pb;
@@ -8,7 +10,7 @@ use xebec_proto::etcdserverpb::auth_server::Auth;
 use crate::front::Front;
 
 /// What every call is answered.
-pub(crate) const REFUSAL: &str = "etcdserver: users and roles are not supported; restrict clients by certificates (--client-cert-auth)";
+pub(crate) const UNSUPPORTED: &str = "etcdserver: users and roles are not supported; restrict clients by certificates (--client-cert-auth)";
 
 /// The service: calls, none of which is carried out.
 macro_rules! refused {
@@ -19,7 +21,7 @@ macro_rules! refused {
                 &self,
                 _: Request<pb::$request>,
             ) -> Result<Response<pb::$response>, Status> {
-                Err(Status::unimplemented(REFUSAL))
+                Err(Status::unimplemented(UNSUPPORTED))
             })*
         }
     };

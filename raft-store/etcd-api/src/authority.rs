@@ -14,13 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// How every HTTP/2 connection begins.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
-/// A larger frame is refused by the library, which is told no other limit.
+/// A larger frame is refused by the library, which is configured with no other limit.
 const MAX_FRAME: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
-/// What takes the place of a URL.
+/// What replaces a URL.
 const REPLACEMENT: &[u8] = b"etcd";
 /// Bytes read from the network at a time.
 const READ: usize = 16 * 1024;
@@ -35,14 +35,14 @@ enum State {
     Plain,
 }
 
-/// Finds and mends the values. Pure: bytes in, bytes out.
-struct Mender {
+/// Finds and rewrites the values. Pure: bytes in, bytes out.
+struct Rewriter {
     state: State,
     /// The beginning of a frame that is not whole yet.
     partial: Vec<u8>,
 }
 
-impl Mender {
+impl Rewriter {
     fn new() -> Self {
         Self {
             state: State::Preface(0),
@@ -92,14 +92,14 @@ impl Mender {
         }
         let (length, is_headers) = (self.length(), self.is_headers());
         if is_headers {
-            mend(&mut self.partial);
+            rewrite(&mut self.partial);
         }
         out.append(&mut self.partial);
         self.state = State::Pass(if is_headers { 0 } else { length });
         rest
     }
 
-    /// Bytes that must be there before this frame can be judged.
+    /// Bytes that must have arrived before this frame can be inspected.
     fn wanted(&self) -> usize {
         if self.partial.len() >= FRAME_HEADER && self.is_headers() {
             FRAME_HEADER + self.length()
@@ -122,7 +122,7 @@ impl Mender {
 }
 
 /// Replaces the value in a whole frame of headers, if it is a URL.
-fn mend(frame: &mut Vec<u8>) {
+fn rewrite(frame: &mut Vec<u8>) {
     let flags = frame[4];
     let mut start = FRAME_HEADER;
     let mut end = frame.len();
@@ -149,7 +149,7 @@ fn mend(frame: &mut Vec<u8>) {
     frame[..3].copy_from_slice(&[(length >> 16) as u8, (length >> 8) as u8, length as u8]);
 }
 
-/// Where in a block of headers (HPACK, RFC 7541) the value of a literal `:authority` lies that is a URL.
+/// Where in a block of headers (HPACK, RFC 7541) the value of a literal `:authority` is that is a URL.
 fn find_url(block: &[u8]) -> Option<(usize, usize)> {
     /// `:authority` in the static table.
     const AUTHORITY: usize = 1;
@@ -225,27 +225,27 @@ fn is_url(huffman: bool, value: &[u8]) -> bool {
         .any(|(bits, count)| first >> (64 - count) == bits >> (64 - count))
 }
 
-/// A connection whose incoming half is mended.
-pub(crate) struct Mended<S> {
+/// A connection whose incoming half is rewritten.
+pub(crate) struct Rewritten<S> {
     inner: S,
-    mender: Mender,
+    mender: Rewriter,
     ready: Vec<u8>,
     taken: usize,
 }
 
-impl<S> Mended<S> {
+impl<S> Rewritten<S> {
     pub fn new(inner: S) -> Self {
         Self {
             inner,
-            mender: Mender::new(),
+            mender: Rewriter::new(),
             ready: Vec::new(),
             taken: 0,
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> Mended<S> {
-    /// Whether the client speaks HTTP/2, as its first bytes tell; they are kept.
+impl<S: AsyncRead + Unpin> Rewritten<S> {
+    /// Whether the client speaks HTTP/2, by its first bytes; they are kept.
     pub async fn speaks_http2(&mut self) -> io::Result<bool> {
         while let State::Preface(seen) = self.mender.state
             && seen < PREFACE.len()
@@ -267,7 +267,7 @@ impl<S: AsyncRead + Unpin> Mended<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Rewritten<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -288,7 +288,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Mended<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Rewritten<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -318,9 +318,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Mended<S> {
     }
 }
 
-/// What comes out of foreign bytes that arrive in pieces of `size`.
-pub(crate) fn mend_foreign(data: &[u8], size: usize) -> Vec<u8> {
-    let (mut mender, mut out) = (Mender::new(), Vec::new());
+/// What comes out of arbitrary bytes that arrive in pieces of `size`.
+pub(crate) fn rewrite_untrusted(data: &[u8], size: usize) -> Vec<u8> {
+    let (mut mender, mut out) = (Rewriter::new(), Vec::new());
     for piece in data.chunks(size) {
         mender.feed(piece, &mut out);
     }
@@ -357,9 +357,9 @@ mod tests {
     }
 
     /// Feeds a connection in pieces of `size` and returns what comes out after the preface.
-    fn mended(frames: &[Vec<u8>], size: usize) -> Vec<u8> {
+    fn rewritten(frames: &[Vec<u8>], size: usize) -> Vec<u8> {
         let connection = [PREFACE, &frames.concat()].concat();
-        let (mut mender, mut out) = (Mender::new(), Vec::new());
+        let (mut mender, mut out) = (Rewriter::new(), Vec::new());
         for piece in connection.chunks(size) {
             mender.feed(piece, &mut out);
         }
@@ -374,12 +374,12 @@ mod tests {
         let expect = headers(false, b"etcd");
         for size in [1, 7, 10, 4096] {
             let data = frame(0, 1, &[9; 300]);
-            let found = mended(&[headers(true, coded), data.clone()], size);
+            let found = rewritten(&[headers(true, coded), data.clone()], size);
             assert_eq!(found, [expect.clone(), data.clone()].concat());
-            assert_eq!(mended(&[headers(false, b"https://a:1")], size), expect);
+            assert_eq!(rewritten(&[headers(false, b"https://a:1")], size), expect);
             let usual = headers(false, b"127.0.0.1:2379");
             assert_eq!(
-                mended(&[usual.clone(), data.clone()], size),
+                rewritten(&[usual.clone(), data.clone()], size),
                 [usual, data].concat()
             );
         }
@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn http_1_passes() {
-        let (mut mender, mut out) = (Mender::new(), Vec::new());
+        let (mut mender, mut out) = (Rewriter::new(), Vec::new());
         let request = b"POST /v3/kv/range HTTP/1.1\r\n\r\n";
         request
             .chunks(3)
@@ -400,7 +400,7 @@ mod tests {
         #[test]
         fn any_bytes(payload in proptest::collection::vec(any::<u8>(), 0..80), flags: u8, size in 1usize..40) {
             let frames = [frame(HEADERS, flags | END_HEADERS, &payload), frame(0, 0, &payload)];
-            prop_assert_eq!(mended(&frames, size), mended(&frames, 4096));
+            prop_assert_eq!(rewritten(&frames, size), rewritten(&frames, 4096));
         }
     }
 }

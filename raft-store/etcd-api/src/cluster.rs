@@ -1,4 +1,6 @@
 //! The Cluster service.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/member.go`.
 
 use raft_store as store;
 use tonic::{Request, Response, Status};
@@ -23,7 +25,7 @@ fn members(members: Vec<store::Member>) -> Vec<pb::Member> {
 }
 
 impl Front {
-    /// As in etcd, answers about members tell no revision.
+    /// As in etcd, membership responses carry no revision.
     fn members_header(&self) -> Option<pb::ResponseHeader> {
         self.header(0)
     }

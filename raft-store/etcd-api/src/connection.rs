@@ -1,7 +1,7 @@
 //! One client's HTTP/2 connection.
 //!
 //! The calls that are made most run inside the connection's own task: all requests that arrived together are taken in,
-//! then answered, then all answers leave in one write. Everything else goes to the ordinary services in tasks of its own.
+//! then handled, then all responses leave in one write. Everything else goes to the ordinary services in tasks of its own.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,19 +22,19 @@ use tokio::time::{sleep, timeout};
 
 use crate::keepalive::Keepalive;
 use crate::limits;
-use crate::serve::{DRAIN_LIMIT, HANDSHAKE_LIMIT, Service};
+use crate::serve::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, Service};
 use crate::unary;
 
-/// Bytes that a client may send before they are taken up: per stream, per connection.
+/// HTTP/2 flow-control windows, in bytes: per stream, per connection.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
-/// Bytes of one stream's answers that may wait for the client to read.
+/// Bytes of one stream's responses that may wait for the client to read.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
-/// Bytes of all answers that leave in one write.
-const HELD_BYTES: usize = 256 * 1024;
+/// Bytes of responses that leave in one write.
+const CORK_BYTES: usize = 256 * 1024;
 /// Rounds after which a busy connection lets others run.
-const ROUNDS_PER_TURN: u32 = 16;
+const ROUNDS_PER_YIELD: u32 = 16;
 
 /// Serves a connection that speaks HTTP/2 until it ends or, once the front is shut down, its last call has.
 ///
@@ -44,19 +44,19 @@ pub(crate) async fn serve<IO>(io: IO, service: Arc<Service>) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let (corked, cork) = cork(io, HELD_BYTES);
+    let (corked, cork) = cork(io, CORK_BYTES);
     let handshake = builder(&service).handshake::<_, Bytes>(corked);
-    let handshake = timeout(HANDSHAKE_LIMIT, handshake).await?;
+    let handshake = timeout(HANDSHAKE_TIMEOUT, handshake).await?;
     let mut connection = handshake.map_err(io::Error::other)?;
     let mut keepalive = connection.ping_pong().map(Keepalive::new);
     let shutdown = &service.front.shutdown;
     let mut stop = pin!(shutdown.cancelled().fuse());
     let mut too_late = pin!(async {
         shutdown.cancelled().await;
-        sleep(DRAIN_LIMIT).await;
+        sleep(DRAIN_TIMEOUT).await;
     });
     let mut calls = FuturesUnordered::new();
-    let unread = Arc::new(Semaphore::new(limits::UNREAD_ANSWERS));
+    let unread = Arc::new(Semaphore::new(limits::UNREAD_RESPONSES));
     poll_fn(|cx| {
         if stop.poll_unpin(cx).is_ready() {
             connection.graceful_shutdown();
@@ -76,7 +76,7 @@ where
                     |request, respond| match unary::Method::of(&request, service.offer) {
                         Some(method) => {
                             let (service, unread) = (service.clone(), unread.clone());
-                            calls.push(unary::answer(service, unread, method, request, respond));
+                            calls.push(unary::respond(service, unread, method, request, respond));
                         }
                         None => service.hand_on(request, respond),
                     },
@@ -91,12 +91,12 @@ where
             if !news {
                 break;
             }
-            if round == ROUNDS_PER_TURN {
+            if round == ROUNDS_PER_YIELD {
                 cx.waker().wake_by_ref();
                 break;
             }
         }
-        // … and only then the answers leave. If the peer takes them slowly, its readiness wakes this task.
+        // … and only then the responses leave. If the peer takes them slowly, its readiness wakes this task.
         match cork.poll_flush(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             _ => Poll::Pending,

@@ -152,39 +152,39 @@ fn compare(compare: pb::Compare) -> Result<store::Compare, Status> {
 }
 
 impl Front {
-    pub(crate) fn range_response(&self, answer: store::RangeResponse) -> pb::RangeResponse {
+    pub(crate) fn range_response(&self, reply: store::RangeResponse) -> pb::RangeResponse {
         pb::RangeResponse {
-            header: self.header(answer.revision),
-            ..range_part(answer)
+            header: self.header(reply.revision),
+            ..range_part(reply)
         }
     }
 
-    pub(crate) fn put_response(&self, answer: store::PutResponse) -> pb::PutResponse {
+    pub(crate) fn put_response(&self, reply: store::PutResponse) -> pb::PutResponse {
         pb::PutResponse {
-            header: self.header(answer.revision),
-            ..put_part(answer)
+            header: self.header(reply.revision),
+            ..put_part(reply)
         }
     }
 
     pub(crate) fn delete_response(
         &self,
-        answer: store::DeleteRangeResponse,
+        reply: store::DeleteRangeResponse,
     ) -> pb::DeleteRangeResponse {
         pb::DeleteRangeResponse {
-            header: self.header(answer.revision),
-            ..delete_part(answer)
+            header: self.header(reply.revision),
+            ..delete_part(reply)
         }
     }
 
-    pub(crate) fn txn_response(&self, answer: store::TxnResponse) -> pb::TxnResponse {
+    pub(crate) fn txn_response(&self, reply: store::TxnResponse) -> pb::TxnResponse {
         pb::TxnResponse {
-            header: self.header(answer.revision),
-            ..txn_part(answer)
+            header: self.header(reply.revision),
+            ..txn_part(reply)
         }
     }
 }
 
-/// As in etcd, the header of an answer within a transaction tells the revision alone.
+/// As in etcd, the header of a response within a transaction carries only the revision.
 fn part_header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         revision,
@@ -192,46 +192,46 @@ fn part_header(revision: i64) -> Option<pb::ResponseHeader> {
     })
 }
 
-fn range_part(answer: store::RangeResponse) -> pb::RangeResponse {
+fn range_part(reply: store::RangeResponse) -> pb::RangeResponse {
     pb::RangeResponse {
-        header: part_header(answer.revision),
-        kvs: answer.kvs.into_iter().map(key_value).collect(),
-        more: answer.more,
-        count: answer.count,
+        header: part_header(reply.revision),
+        kvs: reply.kvs.into_iter().map(key_value).collect(),
+        more: reply.more,
+        count: reply.count,
     }
 }
 
-fn put_part(answer: store::PutResponse) -> pb::PutResponse {
+fn put_part(reply: store::PutResponse) -> pb::PutResponse {
     pb::PutResponse {
-        header: part_header(answer.revision),
-        prev_kv: answer.prev_kv.map(key_value),
+        header: part_header(reply.revision),
+        prev_kv: reply.prev_kv.map(key_value),
     }
 }
 
-fn delete_part(answer: store::DeleteRangeResponse) -> pb::DeleteRangeResponse {
+fn delete_part(reply: store::DeleteRangeResponse) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
-        header: part_header(answer.revision),
-        deleted: answer.deleted,
-        prev_kvs: answer.prev_kvs.into_iter().map(key_value).collect(),
+        header: part_header(reply.revision),
+        deleted: reply.deleted,
+        prev_kvs: reply.prev_kvs.into_iter().map(key_value).collect(),
     }
 }
 
-/// A nested transaction's header tells nothing.
-fn txn_part(answer: store::TxnResponse) -> pb::TxnResponse {
+/// A nested transaction's header is empty.
+fn txn_part(reply: store::TxnResponse) -> pb::TxnResponse {
     use pb::response_op::Response;
     let response = |op: store::ResponseOp| pb::ResponseOp {
         response: Some(match op {
-            store::ResponseOp::Range(answer) => Response::ResponseRange(range_part(answer)),
-            store::ResponseOp::Put(answer) => Response::ResponsePut(put_part(answer)),
-            store::ResponseOp::DeleteRange(answer) => {
-                Response::ResponseDeleteRange(delete_part(answer))
+            store::ResponseOp::Range(reply) => Response::ResponseRange(range_part(reply)),
+            store::ResponseOp::Put(reply) => Response::ResponsePut(put_part(reply)),
+            store::ResponseOp::DeleteRange(reply) => {
+                Response::ResponseDeleteRange(delete_part(reply))
             }
-            store::ResponseOp::Txn(answer) => Response::ResponseTxn(txn_part(answer)),
+            store::ResponseOp::Txn(reply) => Response::ResponseTxn(txn_part(reply)),
         }),
     };
     pb::TxnResponse {
         header: part_header(0),
-        succeeded: answer.succeeded,
-        responses: answer.responses.into_iter().map(response).collect(),
+        succeeded: reply.succeeded,
+        responses: reply.responses.into_iter().map(response).collect(),
     }
 }

@@ -1,5 +1,7 @@
 //! Where a request goes: to a gRPC service by its path, or to HTTP. What holds for every gRPC call is done here: counting it,
 //! refusing it without a leader if it asks for one, and gRPC for Go's words for what no service sees.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/interceptor.go`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -21,9 +23,9 @@ use xebec_proto::v3lockpb::lock_server::LockServer;
 use crate::front::{Front, no_leader, not_for_learners, requires_leader};
 use crate::methods::{self, Kind, METHODS};
 use crate::metrics::Metrics;
-use crate::serve::Offer;
+use crate::require_leader::RequireLeader;
+use crate::serve::Endpoints;
 use crate::splice::WatchServer;
-use crate::while_led::WhileLed;
 
 /// All services of one front. Cheap to clone.
 #[derive(Clone)]
@@ -39,13 +41,13 @@ pub(crate) struct Dispatch {
     election: ElectionServer<Front>,
     health: HealthServer<Front>,
     http: axum::Router,
-    offer: Offer,
+    offer: Endpoints,
 }
 
-type Answer = Response<Outgoing>;
+type Reply = Response<Outgoing>;
 
 impl Dispatch {
-    pub fn new(front: &Front, offer: Offer) -> Self {
+    pub fn new(front: &Front, offer: Endpoints) -> Self {
         let limit = front.max_message_bytes();
         let front = front.clone();
         Self {
@@ -67,45 +69,45 @@ impl Dispatch {
         }
     }
 
-    pub fn call<B>(&self, request: Request<B>) -> BoxFuture<'static, Answer>
+    pub fn call<B>(&self, request: Request<B>) -> BoxFuture<'static, Reply>
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
         let content = request.headers().get(header::CONTENT_TYPE);
         let is_grpc = content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-        if is_grpc && self.offer == Offer::Everything {
+        if is_grpc && self.offer == Endpoints::Everything {
             return self.grpc(request);
         }
-        let answer = self.http.clone().oneshot(request.map(HttpBody::new));
+        let response = self.http.clone().oneshot(request.map(HttpBody::new));
         async move {
-            match answer.await {
-                Ok(answer) => answer.map(Outgoing::Http),
+            match response.await {
+                Ok(response) => response.map(Outgoing::Http),
                 Err(never) => match never {},
             }
         }
         .boxed()
     }
 
-    fn grpc<B>(&self, request: Request<B>) -> BoxFuture<'static, Answer>
+    fn grpc<B>(&self, request: Request<B>) -> BoxFuture<'static, Reply>
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
         let refuse = |status: Status| {
-            let answer = status.into_http::<GrpcBody>();
-            futures::future::ready(answer.map(Outgoing::Refused)).boxed()
+            let response = status.into_http::<GrpcBody>();
+            futures::future::ready(response.map(Outgoing::Refused)).boxed()
         };
         let method = match methods::find(request.uri().path()) {
             Ok(method) => method,
-            Err(unknown) => return refuse(Status::unimplemented(unknown)),
+            Err(unknown) => return refuse(Status::unimplemented(unknown.to_string())),
         };
         let metrics = self.front.metrics.clone();
         metrics.started(method);
         if self.front.store.is_learner() && !methods::is_for_learners(method) {
-            let refusal = not_for_learners();
-            metrics.handled(method, refusal.code() as usize);
-            return refuse(refusal);
+            let rejection = not_for_learners();
+            metrics.handled(method, rejection.code() as usize);
+            return refuse(rejection);
         }
         let requires_leader = requires_leader(request.headers());
         if requires_leader && self.front.store.leader().leader.is_none() {
@@ -116,21 +118,21 @@ impl Dispatch {
             body,
             metrics: metrics.clone(),
         });
-        let answer = self.route(METHODS[method].service, request);
+        let response = self.route(METHODS[method].service, request);
         // A stream outlives the look at the leader above.
         let ends_unled = requires_leader && METHODS[method].kind != Kind::Unary;
         let ends_unled = ends_unled.then(|| self.front.clone());
         async move {
-            let mut answer = match answer.await {
-                Ok(answer) => answer,
+            let mut response = match response.await {
+                Ok(response) => response,
                 Err(never) => match never {},
             };
-            reword_too_large(answer.headers_mut());
+            reword_too_large(response.headers_mut());
             let mut call = Call::new(method, metrics);
-            call.look_for_end(answer.headers());
-            answer.map(|body| {
+            call.look_for_end(response.headers());
+            response.map(|body| {
                 let body = match ends_unled {
-                    Some(front) => GrpcBody::new(WhileLed::new(body, front)),
+                    Some(front) => GrpcBody::new(RequireLeader::new(body, front)),
                     None => body,
                 };
                 Outgoing::Grpc(Counted { body, call })
@@ -220,7 +222,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
     }
 }
 
-/// A call under way, to be counted once by how it ends.
+/// A call in progress, to be counted once by how it ends.
 pub(crate) struct Call {
     method: usize,
     metrics: Metrics,
@@ -257,7 +259,7 @@ impl Drop for Call {
     }
 }
 
-/// An answer's body whose end is counted.
+/// A response's body whose end is counted.
 pub(crate) struct Counted {
     body: GrpcBody,
     call: Call,

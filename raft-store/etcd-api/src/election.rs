@@ -1,4 +1,6 @@
 //! The Election service (v3election): the oldest key under an election's name leads, its value is what it proclaims.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3election`.
 
 use std::pin::Pin;
 
@@ -39,8 +41,8 @@ impl Front {
             success: vec![write],
             ..Default::default()
         };
-        let answer = self.store.txn(request).await.map_err(status)?;
-        Ok((answer.succeeded, answer.revision))
+        let reply = self.store.txn(request).await.map_err(status)?;
+        Ok((reply.succeeded, reply.revision))
     }
 
     async fn proclaim_as(&self, leader: &pb::LeaderKey, value: Bytes) -> Result<i64, Status> {
@@ -56,7 +58,7 @@ impl Front {
         }
     }
 
-    /// Tells an observer of each leader and of what it proclaims, until it goes away.
+    /// Sends an observer each leader and what it proclaims, until the observer disconnects.
     async fn observe_into(
         &self,
         name: &[u8],
@@ -117,27 +119,27 @@ impl Election for Front {
         let request = request.into_inner();
         let prefix = prefix_of(&request.name);
         let lease = self.session(request.lease).await?;
-        let place = self.enqueue(&prefix, lease, request.value.clone()).await?;
+        let ticket = self.enqueue(&prefix, lease, request.value.clone()).await?;
         let mut waiting = LeaveOnDrop {
             front: self.clone(),
-            key: Some(place.key.clone()),
+            key: Some(ticket.key.clone()),
         };
         let leader = pb::LeaderKey {
             name: request.name,
-            key: place.key.into(),
-            rev: place.revision,
+            key: ticket.key.into(),
+            rev: ticket.revision,
             lease,
         };
-        if place
+        if ticket
             .found
             .is_some_and(|found| found.value != request.value)
         {
             self.proclaim_as(&leader, request.value).await?;
         }
-        self.wait_first(&prefix, place.revision).await?;
+        self.wait_first(&prefix, ticket.revision).await?;
         waiting.key = None;
         Ok(Response::new(pb::CampaignResponse {
-            header: self.header(place.header_revision),
+            header: self.header(ticket.header_revision),
             leader: Some(leader),
         }))
     }

@@ -1,4 +1,6 @@
 //! The store's errors as gRPC statuses. Clients tell them apart by code and exact text.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/util.go`.
 
 use raft_store::{Code, Error};
 use tonic::Status;

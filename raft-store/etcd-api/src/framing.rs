@@ -86,14 +86,14 @@ mod tests {
                 .iter()
                 .map(|piece| framing.take(Bytes::from_static(piece)));
             let refused = taken.find_map(Result::err);
-            let answer = match refused {
+            let response = match refused {
                 Some(refused) => Err(refused),
                 None => framing.end(),
             };
-            let answer = answer.map(|message| message.to_vec());
-            let answer = answer.map_err(|status| status.message().to_owned());
+            let response = response.map(|message| message.to_vec());
+            let response = response.map_err(|status| status.message().to_owned());
             let expect = expect.map(|text| text.as_bytes().to_vec());
-            assert_eq!(answer, expect.map_err(str::to_owned), "{pieces:?}");
+            assert_eq!(response, expect.map_err(str::to_owned), "{pieces:?}");
         };
         check(&[b"\0\0\0\0\x03abc"], Ok("abc"));
         check(&[b"\0\0", b"", b"\0\0\x03a", b"bc"], Ok("abc"));

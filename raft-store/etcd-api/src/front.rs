@@ -12,16 +12,16 @@ use xebec_proto::etcdserverpb as pb;
 use crate::limits;
 use crate::metrics::Metrics;
 
-/// The version that clients are told: that of the etcd release whose behaviour this API follows.
+/// The version reported to clients: that of the etcd release whose behaviour this API matches.
 pub(crate) const ETCD_VERSION: &str = "3.6.8";
-/// What clients are told of the cluster's and the storage's version.
+/// What clients are notified of the cluster's and the storage's version.
 pub(crate) const CLUSTER_VERSION: &str = "3.6.0";
-/// Room for a request beside its keys and values, as in etcd.
+/// Overhead allowed for a request beyond its keys and values, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Streams without a leader go on for so many election timeouts, as in etcd.
 const NO_LEADER_ELECTIONS: u32 = 3;
 
-/// What a member's API may be told from outside; the defaults are etcd's.
+/// Options of a member's API; the defaults are etcd's.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Largest write request, bytes (`--max-request-bytes`).
@@ -34,9 +34,9 @@ pub struct Options {
     pub max_watchers: usize,
     /// How long a stream that asked for a leader goes on without one is counted in these.
     pub election_timeout: Duration,
-    /// How often an idle watcher that asked for it is told the revision (`--watch-progress-notify-interval`).
+    /// Interval between progress notifications to idle watchers (`--watch-progress-notify-interval`).
     pub watch_progress_notify_interval: Duration,
-    /// What `Status` tells as the quota, bytes (`--quota-backend-bytes`).
+    /// The quota that `Status` reports, bytes (`--quota-backend-bytes`).
     pub quota_bytes: i64,
 }
 
@@ -62,7 +62,7 @@ pub struct Front {
     pub(crate) member_id: u64,
     pub(crate) options: Arc<Options>,
     pub(crate) metrics: Metrics,
-    /// Places for watchers.
+    /// Permits for watchers.
     pub(crate) watchers: Arc<Semaphore>,
     /// Ends the streams that would go on forever.
     pub(crate) shutdown: CancellationToken,
@@ -83,12 +83,12 @@ impl Front {
         }
     }
 
-    /// Largest message that a client may send, and largest part of a watch's answer that may be split; bytes.
+    /// Largest message that a client may send, and largest part of a watch's response that may be split; bytes.
     pub(crate) fn max_message_bytes(&self) -> usize {
         self.options.max_request_bytes + REQUEST_OVERHEAD_BYTES
     }
 
-    /// The header that every answer carries.
+    /// The header that every response carries.
     pub(crate) fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
         let raft_term = self.store.leader().term;
         Some(pb::ResponseHeader {
@@ -99,7 +99,7 @@ impl Front {
         })
     }
 
-    /// The header of an answer that has no revision of its own.
+    /// The header of a response that has no revision of its own.
     pub(crate) fn current_header(&self) -> Option<pb::ResponseHeader> {
         self.header(self.store.revision())
     }
@@ -123,7 +123,7 @@ impl Front {
                 .await
                 .is_err()
             {
-                // The store ends, which its streams are told otherwise.
+                // The store is stopping; its streams learn that separately.
                 return std::future::pending().await;
             }
             let found = leadership.wait_for(|now| now.leader.is_some());
@@ -142,7 +142,7 @@ pub(crate) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
-/// Whether the client wants no answer without a leader (`WithRequireLeader` of etcd's clients).
+/// Whether the client wants no response without a leader (`WithRequireLeader` of etcd's clients).
 pub(crate) fn requires_leader(headers: &http::HeaderMap) -> bool {
     headers
         .get("hasleader")

@@ -1,4 +1,4 @@
-//! Every decoder that faces clients, fed with foreign bytes: none may panic, loop or ask for memory beyond its input. One row
+//! Every decoder that faces clients, fed with arbitrary bytes: none may panic, loop or ask for memory beyond its input. One row
 //! per decoder; a short run of each is a test, `examples/fuzz_requests.rs` makes long ones.
 
 mod requests;
@@ -8,7 +8,7 @@ use prost::Message;
 use raft_store::fuzz::{Target, validate_txn};
 use xebec_proto::etcdserverpb as pb;
 
-use crate::authority::{PREFACE, mend_foreign};
+use crate::authority::{PREFACE, rewrite_untrusted};
 use crate::convert;
 use crate::framing::Framing;
 
@@ -61,8 +61,8 @@ fn frames() -> Vec<Vec<u8>> {
 /// However the bytes are cut, the same comes out.
 fn authority(data: &[u8]) -> bool {
     let connection = [PREFACE, data].concat();
-    let whole = mend_foreign(&connection, connection.len());
-    assert_eq!(whole, mend_foreign(&connection, 7));
+    let whole = rewrite_untrusted(&connection, connection.len());
+    assert_eq!(whole, rewrite_untrusted(&connection, 7));
     whole != connection
 }
 

@@ -1,6 +1,8 @@
-//! The JSON gateway: `POST /v3/…` with the messages' proto3 JSON form, as grpc-gateway answers it in front of etcd.
+//! The JSON gateway: `POST /v3/…` with the messages' proto3 JSON form, as grpc-gateway serves it in front of etcd.
 //!
-//! Streams answer one JSON text a line, `{"result": …}` or a last `{"error": …}`.
+//! Streams return one JSON text per line, `{"result": …}` or a last `{"error": …}`.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed/serve.go`.
 
 use std::future::Future;
 
@@ -27,20 +29,20 @@ use xebec_proto::v3lockpb::lock_server::Lock;
 use crate::front::{Front, no_leader, not_for_learners};
 use crate::health::{json, text};
 
-/// A method with one request and one answer.
+/// A method with one request and one response.
 macro_rules! unary {
     ($service:ident::$method:ident) => {
         unary(async |front: Front, request| $service::$method(&front, request).await)
     };
 }
 
-/// A method with one request and a stream of answers.
-macro_rules! answers {
+/// A method with one request and a stream of responses.
+macro_rules! responses {
     ($service:ident::$method:ident) => {
         streaming(async |front: Front, mut requests: Vec<_>| {
             let request = requests.drain(..).next().unwrap_or_default();
-            let answers = $service::$method(&front, Request::new(request)).await?;
-            Ok(answers.into_inner())
+            let responses = $service::$method(&front, Request::new(request)).await?;
+            Ok(responses.into_inner())
         })
     };
 }
@@ -55,7 +57,7 @@ pub(crate) fn routes() -> Router<Front> {
         .route("/election/campaign", unary!(Election::campaign))
         .route("/election/proclaim", unary!(Election::proclaim))
         .route("/election/leader", unary!(Election::leader))
-        .route("/election/observe", answers!(Election::observe))
+        .route("/election/observe", responses!(Election::observe))
         .route("/election/resign", unary!(Election::resign))
         .fallback(async || text(StatusCode::NOT_FOUND, "Not Found\n"))
 }
@@ -63,8 +65,8 @@ pub(crate) fn routes() -> Router<Front> {
 fn kv_and_leases() -> Router<Front> {
     let watch = async |front: Front, requests: Vec<_>| {
         let requests = futures::stream::iter(requests.into_iter().map(Ok));
-        let answers = front.watch_stream(requests);
-        Ok(answers.map(|answer| answer.map(|answer| answer.into_message())))
+        let responses = front.watch_stream(requests);
+        Ok(responses.map(|response| response.map(|response| response.into_message())))
     };
     let keep_alive = async |front: Front, requests: Vec<_>| {
         let requests = futures::stream::iter(requests.into_iter().map(Ok));
@@ -99,7 +101,7 @@ fn cluster_and_maintenance() -> Router<Front> {
         .route("/maintenance/defragment", unary!(Maintenance::defragment))
         .route("/maintenance/hash", unary!(Maintenance::hash))
         .route("/maintenance/hashkv", unary!(Maintenance::hash_kv))
-        .route("/maintenance/snapshot", answers!(Maintenance::snapshot))
+        .route("/maintenance/snapshot", responses!(Maintenance::snapshot))
         .route(
             "/maintenance/transfer-leadership",
             unary!(Maintenance::move_leader),
@@ -165,7 +167,7 @@ where
             Err(status) => return refuse(&status),
         };
         match call(front, Request::new(request)).await {
-            Ok(answer) => match serde_json::to_vec(answer.get_ref()) {
+            Ok(response) => match serde_json::to_vec(response.get_ref()) {
                 Ok(body) => json(StatusCode::OK, body),
                 Err(error) => refuse(&Status::internal(error.to_string())),
             },
@@ -184,21 +186,21 @@ where
     S: Stream<Item = Result<A, Status>> + Send + Unpin + 'static,
 {
     let handler = async move |State(front): State<Front>, body: Received| {
-        let answers = match parse_stream::<Q>(body) {
+        let responses = match parse_stream::<Q>(body) {
             Ok(requests) => call(front, requests).await,
             Err(status) => return refuse(&status),
         };
-        let mut answers = match answers {
-            Ok(answers) => answers,
+        let mut responses = match responses {
+            Ok(responses) => responses,
             Err(status) => return json(http_status(status.code()), line_of_error(&status)),
         };
-        let first = match answers.next().await {
+        let first = match responses.next().await {
             None => return json(StatusCode::OK, Body::empty()),
             Some(Err(status)) => return json(http_status(status.code()), line_of_error(&status)),
             Some(first) => first,
         };
-        let answers = futures::stream::iter([first]).chain(answers);
-        let lines = answers.map(|answer| Ok::<_, std::convert::Infallible>(line(answer)));
+        let responses = futures::stream::iter([first]).chain(responses);
+        let lines = responses.map(|response| Ok::<_, std::convert::Infallible>(line(response)));
         json(StatusCode::OK, Body::from_stream(lines))
     };
     post(handler).fallback(async || only_post())
@@ -249,12 +251,12 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-fn line<A: Serialize>(answer: Result<A, Status>) -> String {
-    let answer = answer.and_then(|answer| {
-        let text = serde_json::to_string(&answer);
+fn line<A: Serialize>(response: Result<A, Status>) -> String {
+    let response = response.and_then(|response| {
+        let text = serde_json::to_string(&response);
         text.map_err(|error| Status::internal(error.to_string()))
     });
-    match answer {
+    match response {
         Ok(text) => format!("{{\"result\":{text}}}\n"),
         Err(status) => line_of_error(&status),
     }

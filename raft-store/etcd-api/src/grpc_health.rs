@@ -1,4 +1,6 @@
-//! gRPC's health checking protocol, as etcd answers it: the server as a whole, no single services.
+//! gRPC's health checking protocol, as etcd serves it: for the server as a whole, not for single services.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/health.go`.
 
 use std::pin::Pin;
 
@@ -10,7 +12,7 @@ use xebec_proto::grpc_health_v1::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::front::Front;
 
-fn answer(service: &str) -> HealthCheckResponse {
+fn respond(service: &str) -> HealthCheckResponse {
     let status = if service.is_empty() {
         ServingStatus::Serving
     } else {
@@ -31,7 +33,7 @@ impl Health for Front {
         if !service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(answer(&service)))
+        Ok(Response::new(respond(&service)))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
@@ -41,7 +43,7 @@ impl Health for Front {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let now = answer(&request.into_inner().service);
+        let now = respond(&request.into_inner().service);
         let stop = self.shutdown.clone().cancelled_owned();
         let forever = futures::stream::iter([Ok(now)]).chain(futures::stream::pending());
         Ok(Response::new(Box::pin(forever.take_until(stop))))

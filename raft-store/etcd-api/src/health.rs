@@ -1,4 +1,6 @@
-//! Plain HTTP on the client port: version, health, liveness, readiness, metrics; paths and answers are etcd's.
+//! Plain HTTP on the client port: version, health, liveness, readiness, metrics; paths and responses are etcd's.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp`.
 
 use std::collections::HashSet;
 
@@ -11,11 +13,11 @@ use http::{HeaderValue, Response, StatusCode, Uri, header};
 use raft_store::{KeyRange, RangeRequest};
 
 use crate::front::{CLUSTER_VERSION, ETCD_VERSION, Front};
-use crate::serve::Offer;
+use crate::serve::Endpoints;
 use crate::{gateway, metrics_page};
 
 /// All paths of a listener.
-pub(crate) fn routes(front: &Front, offer: Offer) -> Router {
+pub(crate) fn routes(front: &Front, offer: Endpoints) -> Router {
     let mut routes = Router::new()
         .route("/health", get(health).fallback(only_get))
         .route("/livez", get(probe).fallback(only_get))
@@ -23,8 +25,8 @@ pub(crate) fn routes(front: &Front, offer: Offer) -> Router {
         .route("/readyz", get(probe).fallback(only_get))
         .route("/readyz/{check}", get(probe).fallback(only_get))
         .route("/metrics", get(metrics).fallback(only_get));
-    if offer == Offer::Everything {
-        // JSON takes more room than the message that it stands for.
+    if offer == Endpoints::Everything {
+        // JSON is larger than the message that it encodes.
         let limit = DefaultBodyLimit::max(front.max_message_bytes() * 2);
         let learners = middleware::from_fn_with_state(front.clone(), gateway::refuse_unserved);
         let gateway = gateway::routes().layer(limit).layer(learners);
@@ -38,36 +40,40 @@ pub(crate) fn routes(front: &Front, offer: Offer) -> Router {
         .with_state(front.clone())
 }
 
-fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
-    let mut answer = Response::new(body.into());
-    *answer.status_mut() = status;
+fn respond(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Body>,
+) -> Response<Body> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
     let content_type = HeaderValue::from_static(content_type);
-    answer
+    response
         .headers_mut()
         .insert(header::CONTENT_TYPE, content_type);
     let nosniff = HeaderValue::from_static("nosniff");
-    answer
+    response
         .headers_mut()
         .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
-    answer
+    response
 }
 
-/// An answer in plain text.
+/// A response in plain text.
 pub(crate) fn text(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
-    answer(status, "text/plain; charset=utf-8", body)
+    respond(status, "text/plain; charset=utf-8", body)
 }
 
-/// An answer in JSON.
+/// A response in JSON.
 pub(crate) fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
-    answer(status, "application/json", body)
+    respond(status, "application/json", body)
 }
 
 async fn only_get() -> Response<Body> {
-    let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    answer
+    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    response
         .headers_mut()
         .insert(header::ALLOW, HeaderValue::from_static("GET"));
-    answer
+    response
 }
 
 async fn version() -> Response<Body> {
@@ -79,7 +85,7 @@ async fn version() -> Response<Body> {
 
 async fn metrics(State(front): State<Front>) -> Response<Body> {
     let body = metrics_page::render(&front);
-    answer(
+    respond(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",
         body,
@@ -118,7 +124,7 @@ async fn health(State(front): State<Front>, uri: Uri) -> Response<Body> {
     if healthy {
         text(StatusCode::OK, body.to_string())
     } else {
-        tracing::warn!(%body, "a check of health failed");
+        tracing::warn!(%body, "etcd health check failed");
         text(StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n"))
     }
 }
@@ -144,17 +150,23 @@ const READYZ: &[&str] = &[
     "non_learner",
 ];
 
-async fn check(front: &Front, name: &str) -> Result<(), String> {
-    let error = |error: raft_store::Error| error.to_string();
+/// Why a check fails, in etcd's words.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Read(raft_store::Error),
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+}
+
+async fn check(front: &Front, name: &str) -> Result<(), CheckError> {
     match name {
-        "serializable_read" => read(front, true).await.map_err(error),
-        "linearizable_read" => read(front, false).await.map_err(error),
-        "data_corruption" if front.alarms().contains(&"CORRUPT") => {
-            Err("alarm activated: CORRUPT".to_owned())
-        }
-        "non_learner" if front.store.status().is_learner => {
-            Err("not supported for learner".to_owned())
-        }
+        "serializable_read" => read(front, true).await.map_err(CheckError::Read),
+        "linearizable_read" => read(front, false).await.map_err(CheckError::Read),
+        "data_corruption" if front.alarms().contains(&"CORRUPT") => Err(CheckError::Corrupt),
+        "non_learner" if front.store.status().is_learner => Err(CheckError::Learner),
         _ => Ok(()),
     }
 }
@@ -190,7 +202,7 @@ async fn probe(State(front): State<Front>, uri: Uri) -> Response<Body> {
         }
     }
     if failed {
-        tracing::warn!(%report, "a check of health failed");
+        tracing::warn!(%report, "etcd health check failed");
         return text(StatusCode::SERVICE_UNAVAILABLE, format!("{report}\n"));
     }
     let verbose = values(&uri, "verbose").next().is_some();

@@ -1,4 +1,4 @@
-//! Signs of life: a client that stopped answering without saying so is found out, and its connection closed.
+//! Keepalive pings: a client that has stopped responding is detected, and its connection closed.
 
 use std::io;
 use std::pin::Pin;
@@ -8,15 +8,15 @@ use std::time::Duration;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Connections are asked for a sign of life this often, as in etcd.
+/// Connections are asked for a heartbeat this often, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// What does not answer within this time is gone.
+/// What does not respond within this time is gone.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pings of one connection.
 pub(crate) struct Keepalive {
     pings: PingPong,
-    /// When the next one is due, or, if one is under way, when its answer is overdue.
+    /// When the next one is due, or, if one is in progress, when its response is overdue.
     due: Pin<Box<Sleep>>,
     asked: bool,
 }
@@ -50,7 +50,7 @@ impl Keepalive {
             sent.map_err(io::Error::other)?;
             self.asked = true;
             self.due.as_mut().reset(Instant::now() + TIMEOUT);
-            // Its waker is needed for the answer.
+            // Its waker is needed for the response.
             if let Poll::Ready(Err(error)) = self.pings.poll_pong(cx) {
                 return Err(io::Error::other(error));
             }

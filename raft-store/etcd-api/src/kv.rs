@@ -1,6 +1,8 @@
 //! The KV service.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/key.go`.
 
-use raft_store::Room;
+use raft_store::ResponsePermit;
 use tonic::{Request, Response, Status};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::kv_server::Kv;
@@ -18,39 +20,39 @@ impl Front {
         }
     }
 
-    pub(crate) async fn answer_range(
+    pub(crate) async fn handle_range(
         &self,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
         self.check_learner(&request)?;
-        let answer = self.store.range(range_request(request)?).await;
-        Ok(self.range_response(answer.map_err(status)?))
+        let response = self.store.range(range_request(request)?).await;
+        Ok(self.range_response(response.map_err(status)?))
     }
 
-    pub(crate) async fn answer_put(
+    pub(crate) async fn handle_put(
         &self,
         request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
-        let answer = self.store.put(put_request(request)?).await;
-        Ok(self.put_response(answer.map_err(status)?))
+        let response = self.store.put(put_request(request)?).await;
+        Ok(self.put_response(response.map_err(status)?))
     }
 
-    pub(crate) async fn answer_delete(
+    pub(crate) async fn handle_delete(
         &self,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Status> {
-        let answer = self.store.delete_range(delete_request(request)?).await;
-        Ok(self.delete_response(answer.map_err(status)?))
+        let response = self.store.delete_range(delete_request(request)?).await;
+        Ok(self.delete_response(response.map_err(status)?))
     }
 
-    /// The answer, with the room that it takes until it is sent.
-    pub(crate) async fn answer_txn(
+    /// The response, with the permit that it holds until it is sent.
+    pub(crate) async fn handle_txn(
         &self,
         request: pb::TxnRequest,
-    ) -> Result<(pb::TxnResponse, Room), Status> {
-        let answer = self.store.txn_with_room(txn_request(request)?).await;
-        let (answer, room) = answer.map_err(status)?;
-        Ok((self.txn_response(answer), room))
+    ) -> Result<(pb::TxnResponse, ResponsePermit), Status> {
+        let response = self.store.txn_with_permit(txn_request(request)?).await;
+        let (response, permit) = response.map_err(status)?;
+        Ok((self.txn_response(response), permit))
     }
 }
 
@@ -60,7 +62,7 @@ impl Kv for Front {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.answer_range(request.into_inner())
+        self.handle_range(request.into_inner())
             .await
             .map(Response::new)
     }
@@ -69,7 +71,7 @@ impl Kv for Front {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        self.answer_put(request.into_inner())
+        self.handle_put(request.into_inner())
             .await
             .map(Response::new)
     }
@@ -78,7 +80,7 @@ impl Kv for Front {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.answer_delete(request.into_inner())
+        self.handle_delete(request.into_inner())
             .await
             .map(Response::new)
     }
@@ -87,8 +89,8 @@ impl Kv for Front {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (answer, _) = self.answer_txn(request.into_inner()).await?;
-        Ok(Response::new(answer))
+        let (response, _) = self.handle_txn(request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 
     async fn compact(
@@ -96,13 +98,13 @@ impl Kv for Front {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let request = request.into_inner();
-        let answer = self
+        let response = self
             .store
             .compact(request.revision, request.physical)
             .await
             .map_err(status)?;
         Ok(Response::new(pb::CompactionResponse {
-            header: self.header(answer.revision),
+            header: self.header(response.revision),
         }))
     }
 }

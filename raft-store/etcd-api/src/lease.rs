@@ -1,4 +1,6 @@
 //! The Lease service.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/lease.go`.
 
 use std::pin::Pin;
 
@@ -22,21 +24,21 @@ impl Front {
         S: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + 'static,
     {
         let front = self.clone();
-        let answers = requests.then(move |request| {
+        let responses = requests.then(move |request| {
             let front = front.clone();
             async move {
                 // Taken before the renewal: a lease that ends later ends at a later revision.
                 let header = front.current_header();
-                let answer = front.store.lease_keep_alive(request?.id).await;
-                let answer = answer.map_err(status)?;
+                let response = front.store.lease_keep_alive(request?.id).await;
+                let response = response.map_err(status)?;
                 Ok(pb::LeaseKeepAliveResponse {
                     header,
-                    id: answer.id,
-                    ttl: answer.ttl,
+                    id: response.id,
+                    ttl: response.ttl,
                 })
             }
         });
-        until(answers, self.stopped())
+        until(responses, self.stopped())
     }
 }
 
@@ -51,11 +53,11 @@ impl Lease for Front {
             id: request.id,
             ttl: request.ttl,
         };
-        let answer = self.store.lease_grant(request).await.map_err(status)?;
+        let response = self.store.lease_grant(request).await.map_err(status)?;
         Ok(Response::new(pb::LeaseGrantResponse {
-            header: self.header(answer.revision),
-            id: answer.id,
-            ttl: answer.ttl,
+            header: self.header(response.revision),
+            id: response.id,
+            ttl: response.ttl,
             error: String::new(),
         }))
     }
@@ -64,13 +66,13 @@ impl Lease for Front {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let answer = self
+        let response = self
             .store
             .lease_revoke(request.into_inner().id)
             .await
             .map_err(status)?;
         Ok(Response::new(pb::LeaseRevokeResponse {
-            header: self.header(answer.revision),
+            header: self.header(response.revision),
         }))
     }
 
@@ -81,8 +83,8 @@ impl Lease for Front {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let answers = self.keep_alive_stream(request.into_inner());
-        Ok(Response::new(Box::pin(answers)))
+        let responses = self.keep_alive_stream(request.into_inner());
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(
@@ -90,17 +92,17 @@ impl Lease for Front {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let request = request.into_inner();
-        let answer = self
+        let response = self
             .store
             .lease_time_to_live(request.id, request.keys)
             .await
             .map_err(status)?;
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: self.header(answer.revision),
-            id: answer.id,
-            ttl: answer.ttl,
-            granted_ttl: answer.granted_ttl,
-            keys: answer.keys,
+            header: self.header(response.revision),
+            id: response.id,
+            ttl: response.ttl,
+            granted_ttl: response.granted_ttl,
+            keys: response.keys,
         }))
     }
 
@@ -108,14 +110,14 @@ impl Lease for Front {
         &self,
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let answer = self.store.lease_leases().await.map_err(status)?;
-        let leases = answer
+        let response = self.store.lease_leases().await.map_err(status)?;
+        let leases = response
             .ids
             .into_iter()
             .map(|id| pb::LeaseStatus { id })
             .collect();
         Ok(Response::new(pb::LeaseLeasesResponse {
-            header: self.header(answer.revision),
+            header: self.header(response.revision),
             leases,
         }))
     }

@@ -1,7 +1,9 @@
 //! etcd's v3 API in front of the embedded store, so that etcd's clients and tools find what they expect: gRPC, and on the
 //! same port HTTP with the JSON gateway, health and metrics.
 //!
-//! Translation only: every rule of the data model lies in `raft-store`. One file per service.
+//! Translation only: every rule of the data model is in `raft-store`. One file per service.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc`.
 
 mod auth;
 #[cfg(test)]
@@ -34,6 +36,7 @@ mod metrics;
 mod metrics_page;
 mod queue;
 mod relay;
+mod require_leader;
 mod send;
 mod serve;
 mod splice;
@@ -47,7 +50,6 @@ mod watch;
 #[cfg(test)]
 mod watch_test;
 mod watcher;
-mod while_led;
 
 pub use front::{Front, Options};
 pub use serve::ServeError;

@@ -1,4 +1,6 @@
 //! The Lock service (v3lock): a lock is held by the oldest key under its name.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3lock`.
 
 use tonic::{Request, Response, Status};
 use xebec_proto::v3lockpb as pb;
@@ -16,18 +18,18 @@ impl Lock for Front {
         let request = request.into_inner();
         let prefix = prefix_of(&request.name);
         let lease = self.session(request.lease).await?;
-        let place = self.enqueue(&prefix, lease, Default::default()).await?;
-        let mut revision = place.header_revision;
+        let ticket = self.enqueue(&prefix, lease, Default::default()).await?;
+        let mut revision = ticket.header_revision;
         let mut waiting = LeaveOnDrop {
             front: self.clone(),
-            key: Some(place.key.clone()),
+            key: Some(ticket.key.clone()),
         };
         let (first, seen) = self.first(&prefix).await?;
-        if first.is_some_and(|first| first.create_revision != place.revision) {
-            self.wait_first(&prefix, place.revision).await?;
+        if first.is_some_and(|first| first.create_revision != ticket.revision) {
+            self.wait_first(&prefix, ticket.revision).await?;
             // The lease may have ended meanwhile.
             let (first, now) = self.first(&prefix).await?;
-            if first.is_none_or(|first| first.key != place.key) {
+            if first.is_none_or(|first| first.key != ticket.key) {
                 return Err(Status::unknown("mutex: session is expired"));
             }
             revision = now.max(seen);
@@ -35,7 +37,7 @@ impl Lock for Front {
         waiting.key = None;
         Ok(Response::new(pb::LockResponse {
             header: self.header(revision),
-            key: place.key.into(),
+            key: ticket.key.into(),
         }))
     }
 

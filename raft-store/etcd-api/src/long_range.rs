@@ -1,4 +1,4 @@
-//! The answer to a long range: its length is known before its first byte is sent, and it is read again while it is sent. So it
+//! The response to a long range: its length is known before its first byte is sent, and it is read again while it is sent. So it
 //! takes little memory, however long it is, and however slowly its client reads.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -17,22 +17,22 @@ use crate::unary::too_large;
 
 /// The keys' number in `RangeResponse`.
 const KVS: u32 = 2;
-/// An answer up to this size is read once, bytes.
+/// A response up to this size is read once, bytes.
 const READ_ONCE_BYTES: usize = 1024 * 1024;
 /// Pieces that wait for the client to read.
 const PIECES_AHEAD: usize = 1;
 
-/// An answer of so many bytes, in pieces. Fewer come if reading fails.
+/// A response of so many bytes, in pieces. Fewer come if reading fails.
 pub(crate) struct Pieces {
     pub bytes: usize,
     pub pieces: mpsc::Receiver<Bytes>,
 }
 
-/// Measures the answer, and begins to read it.
+/// Measures the response, and begins to read it.
 ///
 /// # Errors
 /// It cannot be read, or is longer than a message can be.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     range: LongRange,
     header: Option<pb::ResponseHeader>,
 ) -> Result<Pieces, Status> {
@@ -84,7 +84,7 @@ pub(crate) async fn answer(
     })
 }
 
-/// Ends early where the client has gone, or reading fails: its end is then missing, and the client told so.
+/// Ends early if the client has gone or reading fails: the end is then missing, and the client gets an error.
 async fn send(
     range: LongRange,
     first: Bytes,
@@ -104,7 +104,9 @@ async fn send(
             loop {
                 let read = range.piece(next);
                 let (kvs, rest) = read
-                    .inspect_err(|error| tracing::error!(%error, "a long range was cut off"))
+                    .inspect_err(
+                        |error| tracing::error!(%error, "a streamed range response was aborted"),
+                    )
                     .ok()?;
                 let kvs: Vec<_> = kvs.into_iter().map(key_value).collect();
                 pieces.send(encode(&kvs)).await.ok()?;

@@ -1,4 +1,6 @@
 //! The Maintenance service. There is nothing to defragment, and one format of data, so nothing to downgrade to.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/maintenance.go`.
 
 use std::pin::Pin;
 
@@ -30,7 +32,7 @@ impl Maintenance for Front {
             .ok()
             .and_then(store::AlarmKind::from_number);
         let action = AlarmAction::try_from(request.action);
-        let answer = match (action, kind) {
+        let response = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 let mut all = self.store.alarms().await.map_err(status)?;
                 all.alarms
@@ -59,8 +61,8 @@ impl Maintenance for Front {
             alarm: alarm.kind as i32,
         };
         Ok(Response::new(pb::AlarmResponse {
-            header: self.header(answer.revision),
-            alarms: answer.alarms.iter().map(member).collect(),
+            header: self.header(response.revision),
+            alarms: response.alarms.iter().map(member).collect(),
         }))
     }
 
@@ -99,7 +101,7 @@ impl Maintenance for Front {
         &self,
         _: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        tracing::info!("defragment was asked for: this store needs none and did nothing");
+        tracing::info!("ignored a defragment request: this store needs no defragmentation");
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
@@ -107,10 +109,10 @@ impl Maintenance for Front {
         &self,
         _: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        let answer = self.store.hash_kv(0).await.map_err(status)?;
+        let response = self.store.hash_kv(0).await.map_err(status)?;
         Ok(Response::new(pb::HashResponse {
-            header: self.header(answer.revision),
-            hash: answer.hash,
+            header: self.header(response.revision),
+            hash: response.hash,
         }))
     }
 
@@ -118,18 +120,18 @@ impl Maintenance for Front {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let answer = self.store.hash_kv(request.into_inner().revision).await;
-        let answer = answer.map_err(status)?;
-        let compact_revision = match answer.compact_revision {
+        let response = self.store.hash_kv(request.into_inner().revision).await;
+        let response = response.map_err(status)?;
+        let compact_revision = match response.compact_revision {
             // As etcd says that nothing was compacted.
             0 => -1,
             revision => revision,
         };
         Ok(Response::new(pb::HashKvResponse {
-            header: self.header(answer.revision),
-            hash: answer.hash,
+            header: self.header(response.revision),
+            hash: response.hash,
             compact_revision,
-            hash_revision: answer.hash_revision,
+            hash_revision: response.hash_revision,
         }))
     }
 
@@ -145,7 +147,7 @@ impl Maintenance for Front {
         let size = snapshot.size;
         let mut remaining = size.saturating_sub(CHECKSUM_BYTES);
         let blocks = snapshot.flat_map(|block| futures::stream::iter(parts(block)));
-        let answers = blocks.map(move |part| {
+        let responses = blocks.map(move |part| {
             let blob = part.map_err(status)?;
             remaining = remaining.saturating_sub(blob.len() as u64);
             Ok(pb::SnapshotResponse {
@@ -156,7 +158,7 @@ impl Maintenance for Front {
             })
         });
         Ok(Response::new(Box::pin(until(
-            complete(answers, size),
+            complete(responses, size),
             self.stopped(),
         ))))
     }
@@ -230,7 +232,7 @@ pub(crate) fn complete(
             Some(Err(error)) => Some((Err(error), None)),
             None if missing == 0 => None,
             None => {
-                let error = format!("etcdserver: the snapshot lacks its last {missing} bytes");
+                let error = format!("etcdserver: the snapshot is missing its last {missing} bytes");
                 Some((Err(Status::unavailable(error)), None))
             }
         }

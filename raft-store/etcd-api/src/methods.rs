@@ -1,6 +1,6 @@
 //! The table of all methods: how each is called on the wire, for dispatch, metrics and exact errors.
 
-/// How requests and answers of a method come.
+/// Whether a method's requests and responses are unary or streamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Unary,
@@ -33,7 +33,7 @@ macro_rules! methods {
     };
 }
 
-/// Every method; its place here is its number in metrics.
+/// Every method; its index here is its number in metrics.
 pub(crate) const METHODS: &[Method] = methods! {
     "etcdserverpb.KV": Range Unary, Put Unary, DeleteRange Unary, Txn Unary, Compact Unary;
     "etcdserverpb.Watch": Watch BidiStream;
@@ -57,23 +57,34 @@ pub(crate) fn is_for_learners(method: usize) -> bool {
     matches!(METHODS[method].name, "Range" | "Status" | "Snapshot")
 }
 
-/// Finds a method by the path of its requests, or says as gRPC for Go does what is not there.
+/// Why a path names no method, in the words of gRPC for Go.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum UnknownMethod<'a> {
+    #[error("malformed method name: {0:?}")]
+    Malformed(&'a str),
+    #[error("unknown service {0}")]
+    Service(&'a str),
+    #[error("unknown method {name} for service {service}")]
+    Method { service: &'a str, name: &'a str },
+}
+
+/// Finds a method by the path of its requests.
 ///
 /// # Errors
 /// The path names no method.
-pub(crate) fn find(path: &str) -> Result<usize, String> {
+pub(crate) fn find(path: &str) -> Result<usize, UnknownMethod<'_>> {
     let (service, name) = path
         .strip_prefix('/')
         .and_then(|path| path.rsplit_once('/'))
-        .ok_or_else(|| format!("malformed method name: {path:?}"))?;
+        .ok_or(UnknownMethod::Malformed(path))?;
     let found = METHODS
         .iter()
         .position(|method| method.name == name && method.service == service);
     found.ok_or_else(|| {
         if METHODS.iter().any(|method| method.service == service) {
-            format!("unknown method {name} for service {service}")
+            UnknownMethod::Method { service, name }
         } else {
-            format!("unknown service {service}")
+            UnknownMethod::Service(service)
         }
     })
 }
@@ -87,7 +98,7 @@ mod tests {
         let name = |path| find(path).map(|at| METHODS[at].name);
         assert_eq!(name("/etcdserverpb.KV/Range"), Ok("Range"));
         assert_eq!(name("/grpc.health.v1.Health/Watch"), Ok("Watch"));
-        let unknown = |path| name(path).expect_err("no such method");
+        let unknown = |path| name(path).expect_err("no such method").to_string();
         assert_eq!(unknown("/a.B/C"), "unknown service a.B");
         assert_eq!(
             unknown("/etcdserverpb.KV/Drop"),

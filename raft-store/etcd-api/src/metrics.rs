@@ -79,7 +79,7 @@ impl Metrics {
         metrics
     }
 
-    /// Follows who leads until the store or this front is gone.
+    /// Counts leader changes until the store or this front is gone.
     fn count_leaders(&self, store: &Store) {
         let mut leadership = store.leadership();
         let counters = Arc::downgrade(&self.0);
@@ -158,17 +158,17 @@ impl Metrics {
             ),
             (
                 "etcd_server_health_success",
-                "Checks of health that succeeded",
+                "Successful health checks",
                 get(&counters.healthy),
             ),
             (
                 "etcd_server_health_failures",
-                "Checks of health that failed",
+                "Failed health checks",
                 get(&counters.unhealthy),
             ),
             (
                 "etcd_server_leader_changes_seen_total",
-                "Leaders that this member has seen",
+                "Leader changes seen by this member",
                 get(&counters.leader_changes),
             ),
             (

@@ -49,7 +49,7 @@ impl Page {
             ),
             (
                 "etcd_server_is_leader",
-                "Whether this member leads",
+                "Whether this member is the leader",
                 flag(leads),
             ),
             (
@@ -73,7 +73,7 @@ impl Page {
             ),
             (
                 "etcd_server_proposals_pending",
-                "Commands of this member's callers that are not decided",
+                "Pending proposals of this member",
                 front.store.proposals_pending() as u64,
             ),
             (
@@ -88,7 +88,7 @@ impl Page {
             ),
             (
                 "etcd_server_quota_backend_bytes",
-                "Bytes that the state may take",
+                "Backend quota in bytes",
                 front.options.quota_bytes.unsigned_abs(),
             ),
             (
@@ -111,7 +111,7 @@ impl Page {
         self.family(
             "etcd_server_version",
             "gauge",
-            "The version whose behaviour is served",
+            "The etcd version that this server is compatible with",
         );
         let _ = writeln!(
             self.0,
@@ -120,7 +120,7 @@ impl Page {
         self.family(
             "etcd_cluster_version",
             "gauge",
-            "The cluster's version, as clients are told",
+            "The cluster version reported to clients",
         );
         // As etcd: without the last number.
         let version = CLUSTER_VERSION
@@ -146,19 +146,19 @@ impl Page {
             )
         };
         let name = "grpc_server_started_total";
-        self.family(name, "counter", "Calls begun");
+        self.family(name, "counter", "RPCs started");
         for (method, count) in front.metrics.calls_started() {
             let _ = writeln!(self.0, "{name}{{{}}} {count}", labels(method));
         }
         let name = "grpc_server_handled_total";
-        self.family(name, "counter", "Calls ended, by code");
+        self.family(name, "counter", "RPCs completed, by status code");
         for (method, code, count) in front.metrics.calls_handled() {
             let (code, labels) = (CODES[code], labels(method));
             let _ = writeln!(self.0, "{name}{{grpc_code=\"{code}\",{labels}}} {count}");
         }
     }
 
-    /// What the kernel tells of this process; nothing where it tells nothing.
+    /// Process metrics from `/proc`; none where it is unavailable.
     fn process(&mut self) {
         let Some(process) = Process::read() else {
             return;
@@ -169,7 +169,7 @@ impl Page {
         self.value(
             name,
             "gauge",
-            "Start, seconds since 1970",
+            "Start time in seconds since the Unix epoch",
             process.start_seconds,
         );
         for (name, help, value) in [
@@ -184,7 +184,11 @@ impl Page {
                 process.virtual_memory,
             ),
             ("process_open_fds", "Open files", process.open_files),
-            ("process_max_fds", "Most open files", process.max_files),
+            (
+                "Maximum number of open files",
+                "Most open files",
+                process.max_files,
+            ),
         ] {
             self.value(name, "gauge", help, value);
         }

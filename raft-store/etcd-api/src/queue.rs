@@ -1,4 +1,6 @@
-//! Waiting in line by keys, as etcd's locks and elections do: each who waits has a key under one prefix, the oldest is first.
+//! The wait queue of etcd's locks and elections: each waiter has a key under one prefix, and the oldest is first.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/client/v3/concurrency`.
 
 use raft_store as store;
 use store::{Compare, CompareOp, CompareTarget, KeyRange, KeyValue, RequestOp, ResponseOp};
@@ -6,12 +8,12 @@ use tonic::Status;
 
 use crate::front::Front;
 
-/// A place in line.
-pub(crate) struct Place {
+/// A waiter's position in the queue.
+pub(crate) struct Ticket {
     pub key: Vec<u8>,
     /// The create revision of its key: who came earlier has a smaller one.
     pub revision: i64,
-    /// What the store's revision was when the place was taken or found.
+    /// The store's revision when the ticket was created or found.
     pub header_revision: i64,
     /// The key as it is, if it was there already.
     pub found: Option<KeyValue>,
@@ -42,13 +44,13 @@ impl Front {
         Ok(granted.id)
     }
 
-    /// Takes a place in line for this lease, or finds the one it has.
+    /// Creates a ticket for this lease, or finds the one it has.
     pub(crate) async fn enqueue(
         &self,
         prefix: &[u8],
         lease: i64,
         value: bytes::Bytes,
-    ) -> Result<Place, Status> {
+    ) -> Result<Ticket, Status> {
         let mut key = prefix.to_vec();
         key.extend(hex_of(lease).into_bytes());
         let put = store::PutRequest {
@@ -61,7 +63,7 @@ impl Front {
             range: KeyRange::single(key.clone()),
             ..Default::default()
         };
-        let answer = self
+        let response = self
             .store
             .txn(store::TxnRequest {
                 compare: vec![created_at(&key, 0)],
@@ -71,17 +73,17 @@ impl Front {
             })
             .await
             .map_err(status)?;
-        let found = match answer.responses.into_iter().next() {
+        let found = match response.responses.into_iter().next() {
             Some(ResponseOp::Range(found)) => found.kvs.into_iter().next(),
             _ => None,
         };
         let revision = found
             .as_ref()
-            .map_or(answer.revision, |kv| kv.create_revision);
-        Ok(Place {
+            .map_or(response.revision, |kv| kv.create_revision);
+        Ok(Ticket {
             key,
             revision,
-            header_revision: answer.revision,
+            header_revision: response.revision,
             found,
         })
     }
@@ -100,8 +102,8 @@ impl Front {
             max_create_revision: revision - 1,
             ..Default::default()
         };
-        let answer = self.store.range(request).await.map_err(status)?;
-        Ok((answer.kvs.into_iter().next(), answer.revision))
+        let response = self.store.range(request).await.map_err(status)?;
+        Ok((response.kvs.into_iter().next(), response.revision))
     }
 
     /// Waits until everyone who came before `revision` is gone.
@@ -133,8 +135,8 @@ impl Front {
             sort_order: store::SortOrder::Ascend,
             ..Default::default()
         };
-        let answer = self.store.range(request).await.map_err(status)?;
-        Ok((answer.kvs.into_iter().next(), answer.revision))
+        let response = self.store.range(request).await.map_err(status)?;
+        Ok((response.kvs.into_iter().next(), response.revision))
     }
 
     /// Removes a key whatever it is.
@@ -143,8 +145,8 @@ impl Front {
             range: KeyRange::single(key),
             prev_kv: false,
         };
-        let answer = self.store.delete_range(request).await.map_err(status)?;
-        Ok(answer.revision)
+        let response = self.store.delete_range(request).await.map_err(status)?;
+        Ok(response.revision)
     }
 }
 

@@ -44,7 +44,7 @@ impl Body for Incoming {
     }
 }
 
-/// Lets the services answer one call. A client that goes away ends it.
+/// Lets the services handle one call. A client that disconnects cancels it.
 pub(crate) async fn relay(
     dispatch: Dispatch,
     request: Request<RecvStream>,
@@ -60,7 +60,7 @@ pub(crate) async fn relay(
         return;
     };
     if !empty {
-        // The client has gone away: nobody to tell.
+        // The client has disconnected: nobody to respond to.
         let _ = send(stream, body).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Sending as the client makes room: what it has not asked for yet stays here, and is not copied into HTTP/2's buffers.
+//! Sending under flow control: data beyond the client's window stays here, and is not copied into HTTP/2's buffers.
 
 use std::future::poll_fn;
 
@@ -13,11 +13,11 @@ pub(crate) async fn send_all(
 ) -> Result<(), h2::Error> {
     while !data.is_empty() {
         stream.reserve_capacity(data.len());
-        let room = poll_fn(|cx| stream.poll_capacity(cx)).await;
-        let Some(room) = room.transpose()? else {
+        let capacity = poll_fn(|cx| stream.poll_capacity(cx)).await;
+        let Some(capacity) = capacity.transpose()? else {
             return Err(h2::Reason::CANCEL.into());
         };
-        let piece = data.split_to(room.min(data.len()));
+        let piece = data.split_to(capacity.min(data.len()));
         stream.send_data(piece, false)?;
     }
     Ok(())

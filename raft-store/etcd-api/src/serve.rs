@@ -1,6 +1,8 @@
 //! Listening: gRPC and HTTP on one port, with or without TLS, until the front is shut down.
 //!
 //! What may take long goes to the caller's runtime: the thread that serves a connection may be the store's own.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed/serve.go`.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,7 +27,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::authority::Mended;
+use crate::authority::Rewritten;
 use crate::connection;
 use crate::dispatch::Dispatch;
 use crate::front::Front;
@@ -33,12 +35,12 @@ use crate::relay::relay;
 use crate::threads;
 
 /// How long a client may take for its part of a handshake.
-pub(crate) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a connection may be silent at first, or an HTTP/1 connection wait for the next request's head.
-const HEAD_LIMIT: Duration = Duration::from_secs(5 * 60);
-/// How long requests under way may still take after a shutdown.
-pub(crate) const DRAIN_LIMIT: Duration = Duration::from_secs(10);
-/// How long to wait when the system has no room for another connection.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How long requests in progress may still take after a shutdown.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait when the system has no resources for another connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A listener that failed.
@@ -48,7 +50,7 @@ pub struct ServeError(#[source] io::Error);
 
 /// What a listener offers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Offer {
+pub(crate) enum Endpoints {
     Everything,
     /// `--listen-metrics-urls`: metrics and health only.
     Metrics,
@@ -58,7 +60,7 @@ pub(crate) enum Offer {
 pub(crate) struct Service {
     pub front: Front,
     pub dispatch: Dispatch,
-    pub offer: Offer,
+    pub offer: Endpoints,
     /// Where that may run which takes long.
     pub others: Handle,
     acceptor: Option<TlsAcceptor>,
@@ -69,7 +71,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Lets the services answer a call, in a task of its own, for as long as anybody listens.
+    /// Lets the services handle a call, in a task of its own, for as long as the client listens.
     pub fn hand_on(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
         // What they send is made while they are written to, and nothing long at once.
         let here = matches!(
@@ -89,25 +91,25 @@ impl Front {
     /// Serves clients on a listener until the front is shut down and their requests are answered.
     ///
     /// # Errors
-    /// The listener failed for good.
+    /// The listener failed permanently.
     pub async fn serve(
         &self,
         listener: TcpListener,
         tls: Option<Arc<ServerConfig>>,
     ) -> Result<(), ServeError> {
-        self.listen(listener, tls, Offer::Everything).await
+        self.listen(listener, tls, Endpoints::Everything).await
     }
 
     /// Serves metrics and health, and nothing else.
     ///
     /// # Errors
-    /// The listener failed for good.
+    /// The listener failed permanently.
     pub async fn serve_metrics(
         &self,
         listener: TcpListener,
         tls: Option<Arc<ServerConfig>>,
     ) -> Result<(), ServeError> {
-        self.listen(listener, tls, Offer::Metrics).await
+        self.listen(listener, tls, Endpoints::Metrics).await
     }
 
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
@@ -115,7 +117,7 @@ impl Front {
         &self,
         listener: TcpListener,
         tls: Option<Arc<ServerConfig>>,
-        offer: Offer,
+        offer: Endpoints,
     ) -> BoxFuture<'_, Result<(), ServeError>> {
         Box::pin(self.accept_all(listener, tls, offer))
     }
@@ -124,7 +126,7 @@ impl Front {
         &self,
         listener: TcpListener,
         tls: Option<Arc<ServerConfig>>,
-        offer: Offer,
+        offer: Endpoints,
     ) -> Result<(), ServeError> {
         let service = Arc::new(Service {
             front: self.clone(),
@@ -149,7 +151,7 @@ impl Front {
                     let _ = thread.connections.send(stream).await;
                 }
                 Err(error) if is_passing(&error) => {
-                    tracing::warn!(%error, "no room for another connection");
+                    tracing::warn!(%error, "cannot accept a client connection: out of resources");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
                 Err(error) => break Err(ServeError(error)),
@@ -167,10 +169,10 @@ impl Front {
     }
 }
 
-/// The next connection, once there is a place for it.
+/// The next connection, once there is a file descriptor to spare for it.
 async fn accept(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
     let (stream, _) = listener.accept().await?;
-    Ok(raft_store::place_for(stream.into_std()?).await)
+    Ok(raft_store::wait_for_descriptor(stream.into_std()?).await)
 }
 
 /// Whether the next connection may fare better.
@@ -182,12 +184,12 @@ fn is_passing(error: &io::Error) -> bool {
 }
 
 pub(crate) async fn serve_one(stream: TcpStream, service: Arc<Service>) {
-    // A connection without it only answers later.
+    // A connection without it only responds later.
     let _ = stream.set_nodelay(true);
     let Some(acceptor) = service.acceptor.clone() else {
         return exchange(stream, service).await;
     };
-    match timeout(HANDSHAKE_LIMIT, acceptor.accept(stream)).await {
+    match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => exchange(stream, service).await,
         Ok(Err(error)) => tracing::debug!(%error, "a client's TLS handshake failed"),
         Err(_) => tracing::debug!("a client did not complete its TLS handshake"),
@@ -198,9 +200,9 @@ async fn exchange<S>(stream: S, service: Arc<Service>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut stream = Mended::new(stream);
+    let mut stream = Rewritten::new(stream);
     let speaks_http2 = tokio::select! {
-        found = timeout(HEAD_LIMIT, stream.speaks_http2()) => found,
+        found = timeout(HEADER_READ_TIMEOUT, stream.speaks_http2()) => found,
         () = service.front.shutdown.cancelled() => return,
     };
     let ended = match speaks_http2 {
@@ -230,19 +232,19 @@ where
 {
     let dispatch = service.dispatch.clone();
     let call = service_fn(move |request: Request<Incoming>| {
-        let answer = dispatch.call(request);
-        async move { Ok::<Response<_>, Infallible>(answer.await) }
+        let response = dispatch.call(request);
+        async move { Ok::<Response<_>, Infallible>(response.await) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_LIMIT)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .serve_connection(TokioIo::new(stream), call);
     tokio::pin!(served);
     tokio::select! {
         ended = served.as_mut() => ended,
         () = service.front.shutdown.cancelled() => {
             served.as_mut().graceful_shutdown();
-            timeout(DRAIN_LIMIT, served).await.unwrap_or(Ok(()))
+            timeout(DRAIN_TIMEOUT, served).await.unwrap_or(Ok(()))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The Watch service on the wire: each event is encoded once, and its bytes are put into the answers to all its watchers.
+//! The Watch service on the wire: each event is encoded once, and its bytes are put into the responses to all its watchers.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -28,8 +28,8 @@ const EVENTS: u32 = 11;
 /// The previous state's number in `Event`.
 const PREV_KV: u32 = 3;
 
-/// A watch's answer whose events are not encoded yet, or already.
-pub(crate) struct WatchAnswer {
+/// A watch's response whose events are not encoded yet, or already.
+pub(crate) struct WatchReply {
     /// Everything but the events.
     pub head: pb::WatchResponse,
     pub events: Vec<Arc<store::Event>>,
@@ -37,7 +37,7 @@ pub(crate) struct WatchAnswer {
     pub prev_kv: bool,
 }
 
-impl From<pb::WatchResponse> for WatchAnswer {
+impl From<pb::WatchResponse> for WatchReply {
     fn from(head: pb::WatchResponse) -> Self {
         Self {
             head,
@@ -47,8 +47,8 @@ impl From<pb::WatchResponse> for WatchAnswer {
     }
 }
 
-impl WatchAnswer {
-    /// The answer as a message, for those who do not want bytes.
+impl WatchReply {
+    /// The response as a message, for those who do not want bytes.
     pub fn into_message(self) -> pb::WatchResponse {
         let events = self.events.iter();
         let events = events.map(|event| message(event, self.prev_kv)).collect();
@@ -82,7 +82,7 @@ fn event_bytes(encoded: &Bytes, previous: usize) -> usize {
     encoded.len() + if previous > 0 { field } else { 0 }
 }
 
-/// Bytes that an event takes in an answer.
+/// Bytes that an event takes in a response.
 pub(crate) fn event_len(event: &store::Event, prev_kv: bool) -> usize {
     let previous = previous(event, prev_kv).map_or(0, |previous| previous.encoded_len());
     let length = event_bytes(encoded(event), previous);
@@ -116,7 +116,7 @@ fn encoded(event: &store::Event) -> &Bytes {
     event.encoded.get_or_init(encode)
 }
 
-/// The Watch service with a codec of its own; generated code would encode each answer whole.
+/// The Watch service with a codec of its own; generated code would encode each response whole.
 #[derive(Clone)]
 pub(crate) struct WatchServer {
     front: Front,
@@ -145,15 +145,15 @@ impl WatchServer {
 }
 
 impl StreamingService<pb::WatchRequest> for WatchServer {
-    type Response = WatchAnswer;
-    type ResponseStream = Pin<Box<dyn Stream<Item = Result<WatchAnswer, Status>> + Send>>;
+    type Response = WatchReply;
+    type ResponseStream = Pin<Box<dyn Stream<Item = Result<WatchReply, Status>> + Send>>;
     type Future = BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
-        let answers = self.front.watch_stream(request.into_inner());
+        let responses = self.front.watch_stream(request.into_inner());
         async move {
             Ok(tonic::Response::new(
-                Box::pin(answers) as Self::ResponseStream
+                Box::pin(responses) as Self::ResponseStream
             ))
         }
         .boxed()
@@ -164,7 +164,7 @@ impl StreamingService<pb::WatchRequest> for WatchServer {
 struct SpliceCodec(PhantomData<()>);
 
 impl Codec for SpliceCodec {
-    type Encode = WatchAnswer;
+    type Encode = WatchReply;
     type Decode = pb::WatchRequest;
     type Encoder = SpliceCodec;
     type Decoder = SpliceCodec;
@@ -179,10 +179,10 @@ impl Codec for SpliceCodec {
 }
 
 impl Encoder for SpliceCodec {
-    type Item = WatchAnswer;
+    type Item = WatchReply;
     type Error = Status;
 
-    fn encode(&mut self, item: WatchAnswer, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(&mut self, item: WatchReply, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         item.encode(out)
             .map_err(|error| Status::internal(error.to_string()))
     }
@@ -222,7 +222,7 @@ mod tests {
             kv,
             encoded: Default::default(),
         };
-        let answer = WatchAnswer {
+        let response = WatchReply {
             head: pb::WatchResponse {
                 watch_id: 5,
                 ..Default::default()
@@ -231,10 +231,10 @@ mod tests {
             prev_kv,
         };
         let mut bytes = BytesMut::new();
-        answer.encode(&mut bytes).expect("there is room");
-        let length = answer.head.encoded_len() + event_len(&answer.events[0], prev_kv);
+        response.encode(&mut bytes).expect("there is room");
+        let length = response.head.encoded_len() + event_len(&response.events[0], prev_kv);
         assert_eq!(bytes.len(), length);
-        let expect = answer.into_message();
+        let expect = response.into_message();
         assert_eq!(pb::WatchResponse::decode(bytes.freeze()), Ok(expect));
     }
 

@@ -14,7 +14,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::TaskTracker;
 
-use crate::serve::{Offer, Service, serve_one};
+use crate::serve::{Endpoints, Service, serve_one};
 
 /// Cores up to which clients share the store's thread: the other is theirs, or the disk's.
 const CORES_SHARED: usize = 2;
@@ -39,12 +39,12 @@ pub(crate) fn start(service: &Arc<Service>) -> io::Result<Vec<Thread>> {
 }
 
 /// How many threads clients have for themselves.
-fn own_threads(offer: Offer, cores: usize) -> usize {
+fn own_threads(offer: Endpoints, cores: usize) -> usize {
     match offer {
-        Offer::Everything if cores <= CORES_SHARED => 0,
+        Endpoints::Everything if cores <= CORES_SHARED => 0,
         // One core is Raft's.
-        Offer::Everything => (cores - 1).min(MAX_THREADS),
-        Offer::Metrics => 1,
+        Endpoints::Everything => (cores - 1).min(MAX_THREADS),
+        Endpoints::Metrics => 1,
     }
 }
 
@@ -85,7 +85,7 @@ async fn serve_all(service: Arc<Service>, mut connections: mpsc::Receiver<std::n
     while let Some(stream) = connections.recv().await {
         match TcpStream::from_std(stream) {
             Ok(stream) => drop(tasks.spawn(serve_one(stream, service.clone()))),
-            Err(error) => tracing::debug!(%error, "a client went away at once"),
+            Err(error) => tracing::debug!(%error, "a client disconnected immediately"),
         }
     }
     tasks.close();
@@ -99,10 +99,10 @@ mod tests {
     #[test]
     fn clients_have_the_cores_that_raft_does_not_need() {
         let check = |offer, cores, expect| assert_eq!(own_threads(offer, cores), expect);
-        check(Offer::Everything, 1, 0);
-        check(Offer::Everything, 2, 0);
-        check(Offer::Everything, 4, 3);
-        check(Offer::Everything, 64, 8);
-        check(Offer::Metrics, 2, 1);
+        check(Endpoints::Everything, 1, 0);
+        check(Endpoints::Everything, 2, 0);
+        check(Endpoints::Everything, 4, 3);
+        check(Endpoints::Everything, 64, 8);
+        check(Endpoints::Metrics, 2, 1);
     }
 }

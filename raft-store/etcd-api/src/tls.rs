@@ -2,6 +2,8 @@
 //!
 //! As in etcd, the certificate and its key are read again when their files change, so that they can be renewed without
 //! a restart; the CA is not.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/client/pkg/v3/transport`.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,7 +34,7 @@ pub enum TlsError {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{} holds no private key", .path.display())]
+    #[error("{} contains no private key", .path.display())]
     NoKey { path: PathBuf },
     #[error("client certificates cannot be required without a trusted CA file")]
     NoCa,
@@ -108,12 +110,12 @@ impl Renewed {
             current.changed = changed;
             match certified(&self.cert_file, &self.key_file, &self.provider) {
                 Ok(key) => {
-                    tracing::info!(file = %self.cert_file.display(), "the certificate was renewed");
+                    tracing::info!(file = %self.cert_file.display(), "reloaded the TLS certificate");
                     current.key = key;
                 }
                 // Half of it may be written: the next change is looked at again.
                 Err(error) => {
-                    tracing::warn!(%error, "the certificate's files changed and cannot be used; the former one stays")
+                    tracing::warn!(%error, "failed to reload the TLS certificate; keeping the previous one")
                 }
             }
         }

@@ -12,7 +12,7 @@ use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use prost::Message;
-use raft_store::Room;
+use raft_store::ResponsePermit;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -28,7 +28,7 @@ use crate::limits;
 use crate::long_range::{self, Pieces};
 use crate::methods;
 use crate::send::send_all;
-use crate::serve::{Offer, Service};
+use crate::serve::{Endpoints, Service};
 
 /// The calls that are answered here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(crate) struct Method {
 
 impl Method {
     /// The method of a request, if it is one of these and comes in the ordinary form.
-    pub fn of<B>(request: &Request<B>, offer: Offer) -> Option<Self> {
+    pub fn of<B>(request: &Request<B>, offer: Endpoints) -> Option<Self> {
         let path = request.uri().path();
         let kind = match path.strip_prefix("/etcdserverpb.KV/")? {
             "Range" => Kind::Range,
@@ -62,7 +62,7 @@ impl Method {
             .get(header::CONTENT_TYPE)
             .is_some_and(|kind| kind == "application/grpc")
             && !headers.contains_key("grpc-encoding");
-        if !plain || offer != Offer::Everything {
+        if !plain || offer != Endpoints::Everything {
             return None;
         }
         let number = methods::find(path).ok()?;
@@ -76,32 +76,32 @@ enum Body {
     Long(Pieces),
 }
 
-/// An answer, and what it holds until it is sent.
-struct Answer {
+/// A response, and what it holds until it is sent.
+struct Reply {
     body: Body,
-    _room: Room,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: ResponsePermit,
+    _slot: Option<OwnedSemaphorePermit>,
 }
 
-impl From<Bytes> for Answer {
+impl From<Bytes> for Reply {
     fn from(frame: Bytes) -> Self {
         Body::Whole(frame).into()
     }
 }
 
-impl From<Body> for Answer {
+impl From<Body> for Reply {
     fn from(body: Body) -> Self {
         Self {
             body,
-            _room: Room::default(),
-            _place: None,
+            _permit: ResponsePermit::default(),
+            _slot: None,
         }
     }
 }
 
-/// Reads the request, carries it out, sends the answer. A client that has gone away is no error. `unread` are the places of
+/// Reads the request, executes it, sends the response. A client that has gone away is no error. `unread` are the permits of
 /// the connection's reads.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     service: Arc<Service>,
     unread: Arc<Semaphore>,
     method: Method,
@@ -113,7 +113,7 @@ pub(crate) async fn answer(
     let mut counted = Call::new(method.number, front.metrics.clone());
     let (head, mut body) = request.into_parts();
     let leaderless = requires_leader(&head.headers) && front.store.leader().leader.is_none();
-    let answer = if front.store.is_learner() && method.kind != Kind::Range {
+    let reply = if front.store.is_learner() && method.kind != Kind::Range {
         Err(not_for_learners())
     } else if leaderless {
         Err(no_leader())
@@ -136,14 +136,14 @@ pub(crate) async fn answer(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
-    match answer {
-        Ok(answer) => {
+    match reply {
+        Ok(reply) => {
             counted.end(Code::Ok as usize);
             let Ok(mut stream) = respond.send_response(response, false) else {
                 return;
             };
-            let sent = match answer.body {
-                Body::Whole(frame) if frame.len() <= limits::SMALL_ANSWER_BYTES => {
+            let sent = match reply.body {
+                Body::Whole(frame) if frame.len() <= limits::SMALL_RESPONSE_BYTES => {
                     front.metrics.sent(frame.len());
                     stream.send_data(frame, false).is_ok()
                 }
@@ -171,7 +171,7 @@ async fn send(stream: &mut SendStream<Bytes>, body: Body, front: &Front) -> Opti
     let pieces = match body {
         Body::Whole(frame) => {
             front.metrics.sent(frame.len());
-            let sent = timeout(limits::UNREAD_LIMIT, send_all(stream, frame));
+            let sent = timeout(limits::UNREAD_TIMEOUT, send_all(stream, frame));
             return sent.await.ok()?.ok();
         }
         Body::Long(pieces) => pieces,
@@ -180,7 +180,7 @@ async fn send(stream: &mut SendStream<Bytes>, body: Body, front: &Front) -> Opti
     while let Some(piece) = pieces.recv().await {
         front.metrics.sent(piece.len());
         missing = missing.saturating_sub(piece.len());
-        let sent = timeout(limits::UNREAD_LIMIT, send_all(stream, piece));
+        let sent = timeout(limits::UNREAD_TIMEOUT, send_all(stream, piece));
         sent.await.ok()?.ok()?;
     }
     (missing == 0).then_some(())
@@ -215,41 +215,41 @@ async fn call(
     unread: Arc<Semaphore>,
     kind: Kind,
     raw: Bytes,
-) -> Result<Answer, Status> {
+) -> Result<Reply, Status> {
     let front = &service.front;
     match kind {
         Kind::Range => {
-            let place = match unread.clone().try_acquire_owned() {
-                Ok(place) => Some(place),
+            let ticket = match unread.clone().try_acquire_owned() {
+                Ok(ticket) => Some(ticket),
                 // Never closed: the connection's own calls hold it.
                 Err(_) => Box::pin(unread.acquire_owned()).await.ok(),
             };
-            let answer = range(service, decode(raw)?).await?;
-            Ok(Answer {
-                _place: place,
-                ..answer
+            let reply = range(service, decode(raw)?).await?;
+            Ok(Reply {
+                _slot: ticket,
+                ..reply
             })
         }
-        Kind::Put => Ok(encode(&front.answer_put(decode(raw)?).await?)?.into()),
-        Kind::DeleteRange => Ok(encode(&front.answer_delete(decode(raw)?).await?)?.into()),
+        Kind::Put => Ok(encode(&front.handle_put(decode(raw)?).await?)?.into()),
+        Kind::DeleteRange => Ok(encode(&front.handle_delete(decode(raw)?).await?)?.into()),
         Kind::Txn => txn(service, decode(raw)?).await,
     }
 }
 
-async fn txn(service: &Service, request: pb::TxnRequest) -> Result<Answer, Status> {
+async fn txn(service: &Service, request: pb::TxnRequest) -> Result<Reply, Status> {
     let front = &service.front;
     if reads_ranges(&request) {
         let front = front.clone();
-        let answer = async move { with_room(front.answer_txn(request).await?) };
-        return elsewhere(service, Box::pin(answer)).await;
+        let reply = async move { with_permit(front.handle_txn(request).await?) };
+        return elsewhere(service, Box::pin(reply)).await;
     }
-    with_room(front.answer_txn(request).await?)
+    with_permit(front.handle_txn(request).await?)
 }
 
-fn with_room((answer, room): (pb::TxnResponse, Room)) -> Result<Answer, Status> {
-    Ok(Answer {
-        _room: room,
-        ..encode(&answer)?.into()
+fn with_permit((reply, permit): (pb::TxnResponse, ResponsePermit)) -> Result<Reply, Status> {
+    Ok(Reply {
+        _permit: permit,
+        ..encode(&reply)?.into()
     })
 }
 
@@ -263,38 +263,38 @@ fn reads_ranges(request: &pb::TxnRequest) -> bool {
     })
 }
 
-/// Answers on the other threads: the calls of this one need not wait for it.
+/// Runs on the other threads: the calls of this one need not wait for it.
 async fn elsewhere(
     service: &Service,
-    answer: impl Future<Output = Result<Answer, Status>> + Send + 'static,
-) -> Result<Answer, Status> {
-    let answered = service.others.spawn(answer).await;
+    reply: impl Future<Output = Result<Reply, Status>> + Send + 'static,
+) -> Result<Reply, Status> {
+    let answered = service.others.spawn(reply).await;
     answered.map_err(|_| panicked())?
 }
 
 fn panicked() -> Status {
-    Status::internal("the call ended by a panic")
+    Status::internal("the request handler panicked")
 }
 
 /// What may take long is read on the other threads: other calls of the connection need not wait for it.
-async fn range(service: &Service, request: pb::RangeRequest) -> Result<Answer, Status> {
+async fn range(service: &Service, request: pb::RangeRequest) -> Result<Reply, Status> {
     let front = &service.front;
     front.check_learner(&request)?;
     let asked = range_request(request.clone())?;
     let short = front.store.short_range(&asked).await;
-    if let Some(answer) = short.map_err(status)? {
-        return Ok(encode(&front.range_response(answer))?.into());
+    if let Some(reply) = short.map_err(status)? {
+        return Ok(encode(&front.range_response(reply))?.into());
     }
     let front = front.clone();
-    let answer = async move {
+    let reply = async move {
         if let Some(long) = front.store.long_range(&asked).await.map_err(status)? {
             let header = front.header(long.revision());
-            let pieces = long_range::answer(long, header).await?;
+            let pieces = long_range::respond(long, header).await?;
             return Ok(Body::Long(pieces).into());
         }
-        Ok(encode(&front.answer_range(request).await?)?.into())
+        Ok(encode(&front.handle_range(request).await?)?.into())
     };
-    elsewhere(service, Box::pin(answer)).await
+    elsewhere(service, Box::pin(reply)).await
 }
 
 fn decode<M: Message + Default>(raw: Bytes) -> Result<M, Status> {
@@ -327,16 +327,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_calls_of_kv_are_answered_here() {
+    fn only_plain_kv_calls_are_handled_here() {
         let check = |path: &str, content: &str, encoding: Option<&str>, expect| {
             let mut request = Request::post(path).header("content-type", content);
             if let Some(encoding) = encoding {
                 request = request.header("grpc-encoding", encoding);
             }
             let request = request.body(()).unwrap();
-            let found = Method::of(&request, Offer::Everything).map(|found| found.kind);
+            let found = Method::of(&request, Endpoints::Everything).map(|found| found.kind);
             assert_eq!(found, expect, "{path} {content} {encoding:?}");
-            assert!(Method::of(&request, Offer::Metrics).is_none());
+            assert!(Method::of(&request, Endpoints::Metrics).is_none());
         };
         let range = "/etcdserverpb.KV/Range";
         check(range, "application/grpc", None, Some(Kind::Range));

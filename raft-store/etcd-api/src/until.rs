@@ -5,7 +5,7 @@ use std::future::Future;
 use futures::{Stream, StreamExt};
 use tonic::Status;
 
-/// The stream's items until it ends, or fails, or `ended` says why it must. Who has not read what there was is told that, and
+/// The stream's items until it ends, or fails, or `ended` says why it must. Who has not read what there was is notified that, and
 /// no more of the stream.
 pub(crate) fn until<T: Send + 'static>(
     items: impl Stream<Item = Result<T, Status>> + Send + 'static,

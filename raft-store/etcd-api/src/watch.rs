@@ -2,6 +2,8 @@
 //!
 //! Each watcher has a task that puts its responses into the stream's bounded queue; a client that does not read holds up
 //! its own watchers only, and these read history from the store when it goes on.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/watch.go`.
 
 use std::collections::HashMap;
 
@@ -14,25 +16,25 @@ use xebec_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::front::Front;
 use crate::metrics::OpenStream;
-use crate::splice::WatchAnswer;
-use crate::watcher::{Query, Reached, Target, start};
+use crate::splice::WatchReply;
+use crate::watcher::{Progress, Query, Target, start};
 
 /// Responses of one stream that wait for the client to read.
 const RESPONSE_QUEUE: usize = 16;
-/// The id that answers for all watchers of a stream.
+/// The id that stands for all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
 /// The id of a watcher that was never created.
 pub(crate) const NO_WATCHER: i64 = -1;
 
-/// Where the answers of a stream go.
-pub(crate) type Responses = mpsc::Sender<Result<WatchAnswer, Status>>;
+/// Where the responses of a stream go.
+pub(crate) type Responses = mpsc::Sender<Result<WatchReply, Status>>;
 
 impl Front {
     /// Serves the watchers of one stream until the client goes away.
     pub(crate) fn watch_stream<S>(
         &self,
         requests: S,
-    ) -> impl Stream<Item = Result<WatchAnswer, Status>> + Send + use<S>
+    ) -> impl Stream<Item = Result<WatchReply, Status>> + Send + use<S>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
     {
@@ -57,10 +59,10 @@ struct Watcher {
 
 impl Watcher {
     /// Has it deliver nothing more, and say how far it is; none if it has ended.
-    async fn hold(&self) -> Option<Option<Reached>> {
-        let (sender, answer) = oneshot::channel();
+    async fn hold(&self) -> Option<Option<Progress>> {
+        let (sender, reply) = oneshot::channel();
         self.queries.send(Query::Hold(sender)).await.ok()?;
-        answer.await.ok()
+        reply.await.ok()
     }
 }
 
@@ -143,7 +145,7 @@ impl WatchStream {
                 .refuse("etcdserver: too many watchers on one stream")
                 .await;
         }
-        let Ok(place) = self.front.watchers.clone().try_acquire_owned() else {
+        let Ok(ticket) = self.front.watchers.clone().try_acquire_owned() else {
             self.front.metrics.watcher_refused();
             return self
                 .refuse("etcdserver: too many watchers on this member")
@@ -177,7 +179,7 @@ impl WatchStream {
         let watcher = start(self.front.clone(), target, receiver, self.responses.clone());
         let task = tokio::spawn(async move {
             // Given back however the watcher ends.
-            let _place = place;
+            let _slot = ticket;
             watcher.await;
         });
         self.watchers.insert(id, Watcher { queries, task });
@@ -207,14 +209,14 @@ impl WatchStream {
         .await
     }
 
-    /// One answer for all watchers, only if each of them has delivered all that there is; otherwise none.
+    /// One response for all watchers, only if each of them has delivered everything; otherwise none.
     async fn progress(&mut self) -> Option<()> {
-        // What was acknowledged before the question is in the answer: a client may compare the two.
+        // What was acknowledged before the question is in the response: a client may compare the two.
         let asked_at = self.front.store.revision();
         let mut applied = self.front.store.applied();
         // It fails only when the store ends, and then so does the stream.
         let _ = applied.wait_for(|revision| *revision >= asked_at).await;
-        // Nothing is delivered from here on, so that what is said of all fits in with what each was told.
+        // Nothing is delivered from here on, so that what is said of all fits in with what each was notified.
         let reached = self.reached().await;
         let sent = match reached {
             Some(revision) => {
@@ -236,7 +238,7 @@ impl WatchStream {
     }
 
     /// Holds all watchers; the revision up to which all have delivered everything, which is no older than any that one of
-    /// them was told. None while one has not caught up.
+    /// them was notified. None while one has not caught up.
     async fn reached(&self) -> Option<i64> {
         let mut all = HashMap::new();
         for (id, watcher) in &self.watchers {
@@ -246,7 +248,7 @@ impl WatchStream {
             }
         }
         let told = all.values().map(|reached| reached.told).max().unwrap_or(0);
-        // Those that were held before another was told something newer: nothing is missing for them, or they are behind.
+        // Those that were held before another was sent something newer: nothing is missing for them, or they are behind.
         for (id, reached) in all
             .iter_mut()
             .filter(|(_, reached)| reached.revision < told)

@@ -8,7 +8,7 @@ use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::front::Options;
-use crate::splice::WatchAnswer;
+use crate::splice::WatchReply;
 use crate::testing::front;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -36,26 +36,26 @@ fn creates(count: usize) -> Vec<Result<pb::WatchRequest, Status>> {
 }
 
 /// A watcher's id, whether it was cancelled, and why.
-type Said = (i64, bool, String);
+type Reported = (i64, bool, String);
 
-fn made(id: i64) -> Said {
+fn made(id: i64) -> Reported {
     (id, false, String::new())
 }
 
-fn refused(reason: &str) -> Said {
+fn refused(reason: &str) -> Reported {
     (-1, true, reason.to_owned())
 }
 
-/// The next answers of a stream.
+/// The next responses of a stream.
 async fn said(
-    answers: &mut (impl Stream<Item = Result<WatchAnswer, Status>> + Unpin),
+    responses: &mut (impl Stream<Item = Result<WatchReply, Status>> + Unpin),
     count: usize,
-) -> Vec<Said> {
-    let answers = answers.take(count).collect::<Vec<_>>();
-    let answers = tokio::time::timeout(LIMIT, answers).await.unwrap();
-    let said = answers.into_iter().map(|answer| {
-        let answer = answer.unwrap().into_message();
-        (answer.watch_id, answer.canceled, answer.cancel_reason)
+) -> Vec<Reported> {
+    let responses = responses.take(count).collect::<Vec<_>>();
+    let responses = tokio::time::timeout(LIMIT, responses).await.unwrap();
+    let said = responses.into_iter().map(|response| {
+        let response = response.unwrap().into_message();
+        (response.watch_id, response.canceled, response.cancel_reason)
     });
     said.collect()
 }
@@ -67,9 +67,9 @@ async fn a_stream_has_only_so_many_watchers() {
         ..Options::default()
     };
     let (front, _dir) = front(options).await;
-    let mut answers = Box::pin(front.watch_stream(requests(creates(3))));
-    let refusal = refused("etcdserver: too many watchers on one stream");
-    assert_eq!(said(&mut answers, 3).await, [made(0), made(1), refusal]);
+    let mut responses = Box::pin(front.watch_stream(requests(creates(3))));
+    let rejection = refused("etcdserver: too many watchers on one stream");
+    assert_eq!(said(&mut responses, 3).await, [made(0), made(1), rejection]);
     front.store.shutdown().await;
 }
 
@@ -83,8 +83,8 @@ async fn all_streams_together_have_only_so_many_watchers() {
     let mut first = Box::pin(front.watch_stream(requests(creates(2))));
     assert_eq!(said(&mut first, 2).await, [made(0), made(1)]);
     let mut second = Box::pin(front.watch_stream(requests(creates(2))));
-    let refusal = refused("etcdserver: too many watchers on this member");
-    assert_eq!(said(&mut second, 2).await, [made(0), refusal]);
+    let rejection = refused("etcdserver: too many watchers on this member");
+    assert_eq!(said(&mut second, 2).await, [made(0), rejection]);
     let page = crate::metrics_page::render(&front);
     for line in [
         "xebec_store_watchers_refused_total 1",
@@ -92,7 +92,7 @@ async fn all_streams_together_have_only_so_many_watchers() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line}: {page}");
     }
-    // Those that end make room.
+    // Watchers that end free their slots.
     drop(first);
     let room = front.watchers.acquire_many(2);
     drop(tokio::time::timeout(LIMIT, room).await.unwrap().unwrap());
@@ -108,8 +108,8 @@ async fn progress_of_a_stream_without_watchers_is_the_revision() {
     let progress = pb::WatchRequest {
         request_union: Some(progress),
     };
-    let mut answers = Box::pin(front.watch_stream(requests(vec![Ok(progress)])));
-    let told = tokio::time::timeout(LIMIT, answers.next()).await.unwrap();
+    let mut responses = Box::pin(front.watch_stream(requests(vec![Ok(progress)])));
+    let told = tokio::time::timeout(LIMIT, responses.next()).await.unwrap();
     let told = told.unwrap().unwrap().into_message();
     assert_eq!(
         (told.watch_id, told.created, told.canceled),
@@ -120,16 +120,16 @@ async fn progress_of_a_stream_without_watchers_is_the_revision() {
 }
 
 #[tokio::test]
-async fn idle_watchers_that_asked_are_told_the_revision() {
+async fn idle_watchers_get_requested_progress_notifications() {
     let options = Options {
         watch_progress_notify_interval: Duration::ZERO,
         ..Options::default()
     };
     let (front, _dir) = front(options).await;
     let made = vec![create(false), create(true)];
-    let mut answers = Box::pin(front.watch_stream(requests(made)).skip(2));
+    let mut responses = Box::pin(front.watch_stream(requests(made)).skip(2));
     for _ in 0..2 {
-        let told = tokio::time::timeout(LIMIT, answers.next()).await.unwrap();
+        let told = tokio::time::timeout(LIMIT, responses.next()).await.unwrap();
         let told = told.unwrap().unwrap().into_message();
         let revision = told.header.unwrap().revision;
         assert_eq!((told.watch_id, told.events.len(), revision), (1, 0, 1));

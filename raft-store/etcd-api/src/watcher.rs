@@ -11,13 +11,13 @@ use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::watch_create_request::FilterType;
 
 use crate::front::Front;
-use crate::splice::{WatchAnswer, event_len};
+use crate::splice::{WatchReply, event_len};
 use crate::watch::Responses;
 
-/// Idle watchers are not told the revision more often than this, as in etcd.
+/// Minimum interval between progress notifications, as in etcd.
 const LEAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When a watcher that stays idle is to be told the revision: not all at once, as in etcd.
+/// When an idle watcher gets its next progress notification: with jitter, as in etcd.
 fn next_progress(front: &Front, id: i64) -> Instant {
     let interval = front.options.watch_progress_notify_interval;
     let interval = interval.max(LEAST_PROGRESS_INTERVAL);
@@ -27,17 +27,17 @@ fn next_progress(front: &Front, id: i64) -> Instant {
 
 /// How far a watcher is.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reached {
+pub(crate) struct Progress {
     /// Everything up to here was delivered.
     pub revision: i64,
-    /// The newest revision that the client was told.
+    /// The newest revision that the client was notified.
     pub told: i64,
 }
 
-/// What a stream wants of its watcher, to answer for all of them in order.
+/// What a stream asks of its watcher, to report progress for all of them in order.
 pub(crate) enum Query {
     /// How far it is; none while it has not caught up. It delivers nothing from then on.
-    Hold(oneshot::Sender<Option<Reached>>),
+    Hold(oneshot::Sender<Option<Progress>>),
     /// It goes on.
     Resume,
 }
@@ -114,8 +114,8 @@ pub(crate) async fn start(
             batch = watcher.next(), if !held => batch,
             Some(query) = queries.recv() => {
                 held = match query {
-                    Query::Hold(answer) => {
-                        let _ = answer.send(reached(&watcher, told));
+                    Query::Hold(reply) => {
+                        let _ = reply.send(reached(&watcher, told));
                         true
                     }
                     Query::Resume => false,
@@ -139,7 +139,7 @@ pub(crate) async fn start(
             Ok(batch) if batch.events.is_empty() => {}
             Ok(batch) => {
                 told = batch.revision;
-                for response in answers(&front, id, batch, prev_kv, fragment) {
+                for response in replies(&front, id, batch, prev_kv, fragment) {
                     if responses.send(Ok(response)).await.is_err() {
                         return;
                     }
@@ -166,13 +166,13 @@ pub(crate) async fn start(
     }
 }
 
-fn reached(watcher: &store::Watcher, told: i64) -> Option<Reached> {
+fn reached(watcher: &store::Watcher, told: i64) -> Option<Progress> {
     let revision = watcher.progress()?;
-    Some(Reached { revision, told })
+    Some(Progress { revision, told })
 }
 
-/// What a client gets whose start lies before the floor of history: no revision in the header, no reason in words.
-fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchAnswer {
+/// What a client gets whose start is before the floor of history: no revision in the header, no reason in words.
+fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchReply {
     pb::WatchResponse {
         header: front.header(0),
         watch_id: id,
@@ -183,20 +183,20 @@ fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchAnswer {
     .into()
 }
 
-/// One answer, or several for a client that takes fragments.
-fn answers(
+/// One response, or several for a client that accepts fragments.
+fn replies(
     front: &Front,
     id: i64,
     batch: store::WatchBatch,
     prev_kv: bool,
     fragment: bool,
-) -> Vec<WatchAnswer> {
+) -> Vec<WatchReply> {
     let head = pb::WatchResponse {
         header: front.header(batch.revision),
         watch_id: id,
         ..Default::default()
     };
-    let answer = |events, fragment| WatchAnswer {
+    let respond = |events, fragment| WatchReply {
         head: pb::WatchResponse {
             fragment,
             ..head.clone()
@@ -205,19 +205,19 @@ fn answers(
         prev_kv,
     };
     if !fragment {
-        return vec![answer(batch.events, false)];
+        return vec![respond(batch.events, false)];
     }
     let limit = front.max_message_bytes();
     let (mut parts, mut events, mut size) = (Vec::new(), Vec::new(), head.encoded_len());
     for event in batch.events {
         let bytes = event_len(&event, prev_kv);
         if !events.is_empty() && size + bytes >= limit {
-            parts.push(answer(std::mem::take(&mut events), true));
+            parts.push(respond(std::mem::take(&mut events), true));
             size = head.encoded_len();
         }
         size += bytes;
         events.push(event);
     }
-    parts.push(answer(events, false));
+    parts.push(respond(events, false));
     parts
 }

@@ -253,9 +253,9 @@ async fn ask_and_do_not_read(address: std::net::SocketAddr, streams: usize) -> i
             .body(())
             .expect("a request");
         client = client.ready().await.expect("ready");
-        let (answer, mut body) = client.send_request(request, false).expect("sent");
+        let (response, mut body) = client.send_request(request, false).expect("sent");
         body.send_data(frame.clone().into(), true).expect("sent");
-        unread.push(answer.await.expect("an answer"));
+        unread.push(response.await.expect("an answer"));
     }
     (client, driver, unread)
 }
@@ -271,10 +271,10 @@ async fn long_ranges_come_whole_and_take_little_memory() {
             .await
             .unwrap();
     }
-    let check = |answer: pb::RangeResponse, values: bool| {
-        assert_eq!((answer.kvs.len(), answer.count), (KEYS, KEYS as i64));
-        assert_eq!(answer.header.unwrap().revision, 1 + KEYS as i64);
-        for (number, kv) in answer.kvs.iter().enumerate() {
+    let check = |response: pb::RangeResponse, values: bool| {
+        assert_eq!((response.kvs.len(), response.count), (KEYS, KEYS as i64));
+        assert_eq!(response.header.unwrap().revision, 1 + KEYS as i64);
+        for (number, kv) in response.kvs.iter().enumerate() {
             assert_eq!(kv.key, format!("long/{number:02}"));
             assert_eq!((kv.mod_revision, kv.version), (2 + number as i64, 1));
             let value = vec![number as u8; if values { 900_000 + number } else { 0 }];
@@ -292,7 +292,7 @@ async fn long_ranges_come_whole_and_take_little_memory() {
     let before = peak_bytes();
     let unread = ask_and_do_not_read(server.address, 60).await;
     let took = peak_bytes().saturating_sub(before);
-    // Other tests of this process take some, too: the answers are 1.3 GB.
+    // Other tests of this process take some, too: the responses are 1.3 GB.
     assert!(took < 600 << 20, "{took} bytes");
     kv.put(put("a", "others go on")).await.unwrap();
     drop((kv, unread));

@@ -1,9 +1,11 @@
 //! Bytes and inodes that the store holds while the disk has them, and releases when it is full: a ballast file, and a directory
-//! of empty files. That lies in the log's directory, because version 0.2 refuses unknown names beside it.
+//! of empty files. That is in the log's directory, because version 0.2 refuses unknown names beside it.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+
+use disk_space::DiskSpace;
 
 use crate::data_dir::{BALLAST, DataDir};
 use crate::limits;
@@ -27,14 +29,10 @@ impl Amount {
 
     /// What is free on the file system of `path`, without what it keeps for root.
     pub fn free(path: &Path) -> io::Result<Self> {
-        let found = nix::sys::statvfs::statvfs(path)?;
+        let found = DiskSpace::of(path)?;
         Ok(Self {
-            bytes: found.blocks_available() as u64 * found.fragment_size() as u64,
-            // btrfs has no limit, and reports none of none.
-            inodes: match found.files() {
-                0 => u64::MAX,
-                _ => found.files_available() as u64,
-            },
+            bytes: found.bytes.available,
+            inodes: found.available_inodes(),
         })
     }
 
@@ -71,11 +69,11 @@ impl Reserve {
         Some(Self::new(data_dir, &DataDir::log_in(data_dir)?))
     }
 
-    /// Takes what it lacks, but no more than `spare`.
+    /// Refills the reserve, but by no more than `spare`.
     pub fn fill(&self, spare: Amount) {
         let filled = self.add_bytes(spare.bytes);
         if let Err(error) = filled.and_then(|()| self.add_inodes(spare.inodes)) {
-            tracing::warn!(%error, "cannot fill the reserve of disk space");
+            tracing::warn!(%error, "failed to reserve disk space");
         }
     }
 
@@ -88,7 +86,7 @@ impl Reserve {
         }
     }
 
-    /// Releases what the disk lacks of `needed`, but for `kept`.
+    /// Releases enough for the disk to have `needed` free, but never goes below `kept`.
     pub fn release_if_needed(&self, needed: Amount, kept: Amount) {
         if let Ok(free) = Amount::free(&self.data_dir) {
             self.shrink(needed.minus(free), kept);
@@ -113,7 +111,7 @@ impl Reserve {
         match shrink() {
             Ok(()) if by == Amount::NONE => {}
             Ok(()) => tracing::info!(?by, ?left, "released reserved disk space"),
-            Err(error) => tracing::warn!(%error, "cannot release reserved disk space"),
+            Err(error) => tracing::warn!(%error, "failed to release reserved disk space"),
         }
     }
 

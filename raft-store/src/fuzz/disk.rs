@@ -100,9 +100,9 @@ fn revision_key(data: &[u8]) -> bool {
 }
 
 /// An engine without a row.
-struct Nothing;
+struct EmptyEngine;
 
-impl Read for Nothing {
+impl Read for EmptyEngine {
     fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(None)
     }
@@ -128,7 +128,7 @@ fn load_rows(data: &[u8]) -> bool {
         writes.put(family, key, value);
     }
     let view = Overlay {
-        base: &Nothing,
+        base: &EmptyEngine,
         writes: &mut writes,
     };
     let loaded = [
@@ -146,7 +146,7 @@ fn identity(data: &[u8]) -> bool {
         return false;
     };
     let again = serde_json::to_vec(&identity).expect("an identity is JSON");
-    assert_eq!(decode_identity(&again), Ok(identity));
+    assert_eq!(decode_identity(&again).ok(), Some(identity));
     true
 }
 

@@ -1,5 +1,5 @@
 //! Whole files that this member may find or be sent: segments of the log, snapshots. Checksums of half of the inputs are
-//! made right again after they were edited, so that what lies behind them is reached.
+//! made right again after they were edited, so that what is behind them is reached.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ pub const TARGETS: &[Target] = &[
 const MEMBER: u64 = 7;
 const MOST_SEGMENTS: u64 = 4;
 
-/// A folder of its own, removed when dropped.
+/// A directory of its own, removed when dropped.
 pub struct Folder {
     pub path: PathBuf,
 }
@@ -48,7 +48,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // It lies where files are removed sooner or later.
+        // It is where files are removed sooner or later.
         let _ = std::fs::remove_dir_all(&self.path);
     }
 }
@@ -66,7 +66,7 @@ fn recover(data: &[u8]) -> bool {
         let (segment, more) = parted.unwrap_or((rest, &[][..]));
         let mut segment = segment.to_vec();
         if flags & 1 == 1 {
-            log::reseal(&mut segment, number);
+            log::fix_checksums(&mut segment, number);
         }
         folder.write(&format!("{number:016x}.log"), &segment);
         rest = more;
@@ -93,7 +93,7 @@ fn verify(data: &[u8]) -> bool {
     };
     let mut content = content.to_vec();
     if flags & 1 == 1 {
-        snapshot::reseal(&mut content);
+        snapshot::fix_checksums(&mut content);
     }
     let folder = Folder::new();
     let file = folder.write("snapshot", &content);

@@ -11,9 +11,9 @@ use super::Target;
 use super::disk::batch;
 use super::files::Folder;
 use crate::codec::{Reader, put_bytes};
-use crate::peer::{self, Hello, Refusal};
+use crate::peer::{self, Hello, Rejection};
 use crate::raft::{
-    AboutLease, Change, End, Incoming, Introduction, MemberInfo, TypeConfig, Verdict, Vote, log_id,
+    AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, TypeConfig, Verdict, Vote, log_id,
 };
 use crate::store::leader_leases::{decode_time_to_live, encode_time_to_live};
 use crate::{Error, HashKvResponse, LeaseTimeToLiveResponse, Member};
@@ -27,15 +27,15 @@ pub const TARGETS: &[Target] = &[
         peer::decode_foreign_frame,
     ),
     Target::new("appends", appends, append),
-    Target::new("answers to appends", append_answers, append_answer),
+    Target::new("answers to appends", append_responses, append_response),
     Target::new("proposals", proposals, proposal),
     Target::new("times to live", times_to_live, time_to_live),
     Target::new("snapshots in chunks", chunks, incoming).slow(),
     Target::new("greeting", || one(&Hello::stranger()), json::<Hello>),
     Target::new(
         "answer to a greeting",
-        refusals,
-        json::<Result<(), Refusal>>,
+        rejections,
+        json::<Result<(), Rejection>>,
     ),
     Target::new("vote request", vote_requests, json::<VoteRequest<C>>),
     Target::new("vote response", vote_responses, json::<VoteResponse<C>>),
@@ -51,7 +51,7 @@ pub const TARGETS: &[Target] = &[
     ),
     Target::new("question about a lease", about_leases, json::<AboutLease>),
     Target::new("change of members", changes, json::<Change>),
-    Target::new("introduction", introductions, json::<Introduction>),
+    Target::new("introduction", introductions, json::<ClusterInfo>),
     Target::new("list of members", members, json::<Vec<Member>>),
     Target::new("verdict", verdicts, json::<Verdict>),
     Target::new(
@@ -68,7 +68,7 @@ pub const TARGETS: &[Target] = &[
     Target::new("end of a snapshot", ends, json::<End>),
     Target::new(
         "answer to a snapshot",
-        snapshot_answers,
+        snapshot_responses,
         json::<SnapshotResponse<C>>,
     ),
     Target::new("error", errors, json::<Error>),
@@ -103,12 +103,12 @@ fn append(data: &[u8]) -> bool {
     true
 }
 
-fn append_answer(data: &[u8]) -> bool {
-    let Ok(answer) = peer::decode_append_answer(Bytes::copy_from_slice(data)) else {
+fn append_response(data: &[u8]) -> bool {
+    let Ok(response) = peer::decode_append_response(Bytes::copy_from_slice(data)) else {
         return false;
     };
-    let again = peer::decode_append_answer(peer::encode_append_answer(&answer));
-    assert_eq!(again, Ok(answer));
+    let again = peer::decode_append_response(peer::encode_append_response(&response));
+    assert_eq!(again, Ok(response));
     true
 }
 
@@ -122,12 +122,12 @@ fn proposal(data: &[u8]) -> bool {
 }
 
 fn time_to_live(data: &[u8]) -> bool {
-    let Ok(answer) = decode_time_to_live(Bytes::copy_from_slice(data)) else {
+    let Ok(response) = decode_time_to_live(Bytes::copy_from_slice(data)) else {
         return false;
     };
     assert_eq!(
-        decode_time_to_live(encode_time_to_live(&answer)),
-        Ok(answer)
+        decode_time_to_live(encode_time_to_live(&response)),
+        Ok(response)
     );
     true
 }
@@ -142,20 +142,20 @@ fn incoming(data: &[u8]) -> bool {
     let mut all_taken = true;
     while let (Ok(call), Ok(body)) = (reader.u8(), reader.bytes()) {
         let is_begin = call % 2 == 0;
-        let answer = async {
+        let response = async {
             match is_begin {
                 true => incoming.begin(body).await,
                 false => incoming.chunk(body).await,
             }
         };
-        let answer = runtime.block_on(answer);
-        if let Ok(offset) = &answer
+        let response = runtime.block_on(response);
+        if let Ok(offset) = &response
             && is_begin
         {
             let offset: u64 = serde_json::from_slice(offset).expect("an offset is JSON");
             assert_eq!(offset, folder.bytes(), "what is there is what was taken");
         }
-        all_taken &= answer.is_ok();
+        all_taken &= response.is_ok();
     }
     all_taken
 }
@@ -181,16 +181,16 @@ fn appends() -> Vec<Vec<u8>> {
     vec![peer::encode_append(&peer::sample_append(&batch())).into()]
 }
 
-fn append_answers() -> Vec<Vec<u8>> {
-    use openraft::raft::AppendEntriesResponse as Answer;
-    let answers: [Answer<C>; 4] = [
-        Answer::Success,
-        Answer::PartialSuccess(Some(log_id(3, 300))),
-        Answer::Conflict,
-        Answer::HigherVote(Vote::new(9, 77)),
+fn append_responses() -> Vec<Vec<u8>> {
+    use openraft::raft::AppendEntriesResponse as Reply;
+    let responses: [Reply<C>; 4] = [
+        Reply::Success,
+        Reply::PartialSuccess(Some(log_id(3, 300))),
+        Reply::Conflict,
+        Reply::HigherVote(Vote::new(9, 77)),
     ];
-    let encode = |answer| peer::encode_append_answer(answer).into();
-    answers.iter().map(encode).collect()
+    let encode = |response| peer::encode_append_response(response).into();
+    responses.iter().map(encode).collect()
 }
 
 fn proposals() -> Vec<Vec<u8>> {
@@ -198,22 +198,22 @@ fn proposals() -> Vec<Vec<u8>> {
 }
 
 fn times_to_live() -> Vec<Vec<u8>> {
-    let answer = LeaseTimeToLiveResponse {
+    let response = LeaseTimeToLiveResponse {
         revision: 9,
         id: -7,
         ttl: 60,
         granted_ttl: 600,
         keys: vec!["a".into(), "".into()],
     };
-    vec![encode_time_to_live(&answer).into()]
+    vec![encode_time_to_live(&response).into()]
 }
 
-fn refusals() -> Vec<Vec<u8>> {
-    let protocol = Refusal::Protocol {
+fn rejections() -> Vec<Vec<u8>> {
+    let protocol = Rejection::Protocol {
         theirs: 1,
         yours: 2,
     };
-    many(&[Ok(()), Err(protocol), Err(Refusal::Removed)])
+    many(&[Ok(()), Err(protocol), Err(Rejection::Removed)])
 }
 
 fn vote_requests() -> Vec<Vec<u8>> {
@@ -262,7 +262,7 @@ fn changes() -> Vec<Vec<u8>> {
 }
 
 fn introductions() -> Vec<Vec<u8>> {
-    one(&Introduction {
+    one(&ClusterInfo {
         cluster: 1,
         members: vec![(7, MemberInfo::default())],
         removed: vec![8],
@@ -284,7 +284,7 @@ fn ends() -> Vec<Vec<u8>> {
     })
 }
 
-fn snapshot_answers() -> Vec<Vec<u8>> {
+fn snapshot_responses() -> Vec<Vec<u8>> {
     one(&SnapshotResponse::<C>::new(Vote::new_committed(5, 6)))
 }
 

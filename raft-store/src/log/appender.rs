@@ -40,8 +40,8 @@ impl Appender {
         })
     }
 
-    /// Whether `len` bytes have room.
-    pub fn has_room(&self, len: u64) -> bool {
+    /// Whether `len` bytes fit.
+    pub fn has_space(&self, len: u64) -> bool {
         self.end + len <= self.segment.capacity
     }
 
@@ -121,7 +121,7 @@ impl Blocks {
         self.memory.copy_within(held, self.skip);
         self.len -= full;
         if self.memory.len() > limits::LOG_BUFFER_BYTES {
-            self.reserve_anew(BLOCK);
+            self.reallocate(BLOCK);
         }
     }
 
@@ -129,15 +129,15 @@ impl Blocks {
         self.skip + of.start..self.skip + of.end
     }
 
-    /// Makes room for `len` bytes and their padding.
+    /// Reserves capacity for `len` bytes and their padding.
     fn reserve(&mut self, len: usize) {
         let wanted = len.next_multiple_of(BLOCK).max(BLOCK);
         if self.skip + wanted > self.memory.len() {
-            self.reserve_anew(wanted);
+            self.reallocate(wanted);
         }
     }
 
-    fn reserve_anew(&mut self, wanted: usize) {
+    fn reallocate(&mut self, wanted: usize) {
         let mut memory = vec![0; wanted.next_power_of_two() + BLOCK];
         let skip = memory.as_ptr().align_offset(BLOCK);
         let held = self.range(0..self.len);

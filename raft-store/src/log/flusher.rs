@@ -1,4 +1,4 @@
-//! The one writer of the log: takes all that is queued, writes it once, syncs once, tells all who wait.
+//! The only writer of the log: takes all that is queued, writes it once, syncs once, and notifies all waiters.
 //!
 //! It has a thread of its own. Whoever queues little and could do nothing else meanwhile may do its work instead
 //! ([`Shared::flush_here`]): that spares two changes of thread, most of what a lone write waits for beside the disk.
@@ -19,7 +19,7 @@ use rand::Rng;
 use tokio::sync::{oneshot, watch};
 
 use super::appender::{Appender, Blocks};
-use super::record::{Record, seal};
+use super::record::{Record, finish_header};
 use super::segment::Directory;
 use super::spare::SpareMaker;
 use super::state::{Position, State};
@@ -56,7 +56,7 @@ enum Effect {
     Vote(Vote),
 }
 
-/// Who is told when everything queued before is durable.
+/// Who is notified when everything queued before is durable.
 pub enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Other(oneshot::Sender<()>),
@@ -86,7 +86,7 @@ pub struct Shared {
     written_vote: watch::Sender<Option<Vote>>,
     /// What a sync takes lately, or took last if that was longer.
     sync_micros: AtomicU64,
-    /// Told when enough segments have piled up that the state should be flushed and the log purged.
+    /// Notified when enough segments have piled up that the state should be flushed and the log purged.
     checkpoint_due: Arc<tokio::sync::Notify>,
     /// That of a running member.
     pub disk: OnceLock<Arc<Disk>>,
@@ -203,7 +203,7 @@ impl Shared {
         }
     }
 
-    /// Tells the flusher that something is queued.
+    /// Wakes the flusher: something is queued.
     pub fn wake(&self) {
         if threads::simulated() {
             return self.simulated_wake.notify_one();
@@ -251,7 +251,7 @@ pub struct Flusher {
     pub next_number: u64,
     /// Segments on disk, ascending.
     pub segments: Vec<u64>,
-    /// What is being written; its room is used again.
+    /// What is being written; its allocation is reused.
     pub batch: Queue,
     /// The newest that was written: what is queued may be torn, and what it commits with it.
     pub committed: Option<LogId>,
@@ -269,7 +269,7 @@ pub fn start(shared: &Arc<Shared>, flusher: Flusher) -> io::Result<Option<JoinHa
     }
     let thread = std::thread::Builder::new().name("log-flusher".to_owned());
     let body = move || {
-        // Whoever waits for the log would wait for ever.
+        // Whoever waits for the log would wait forever.
         ends_the_process("the log's thread", || run(&shared));
     };
     thread.spawn(body).map(Some)
@@ -308,7 +308,7 @@ fn run(shared: &Shared) {
 }
 
 impl Flusher {
-    /// Writes what is queued now, and tells those who wait for it.
+    /// Writes what is queued now, and notifies its waiters.
     fn flush_queued(&mut self, shared: &Shared) {
         let mut batch = std::mem::take(&mut self.batch);
         {
@@ -345,7 +345,7 @@ impl Flusher {
         let mut at = 0;
         for queued in &queue.records {
             let record = &mut queue.bytes[at..at + queued.len];
-            at += seal(record, segment.number, *offset);
+            at += finish_header(record, segment.number, *offset);
         }
         if offset + at as u64 > segment.capacity {
             return;
@@ -367,11 +367,11 @@ impl Flusher {
 
     fn flush(&mut self, shared: &Shared, batch: &mut Queue) -> io::Result<()> {
         let len = batch.bytes.len() as u64;
-        let mut appender = self.room_for(shared, len)?;
+        let mut appender = self.permit_for(shared, len)?;
         let (number, offset) = (appender.segment.number, appender.end);
         let mut at = 0;
         for queued in &batch.records {
-            at += seal(&mut batch.bytes[at..at + queued.len], number, offset);
+            at += finish_header(&mut batch.bytes[at..at + queued.len], number, offset);
         }
         appender.append(&batch.bytes, &mut self.blocks)?;
         let started = Instant::now();
@@ -437,15 +437,15 @@ impl Flusher {
         Ok(())
     }
 
-    /// The active segment with `len` bytes of room behind its end, or the next one.
-    fn room_for(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
+    /// The active segment if `len` more bytes fit, or the next one.
+    fn permit_for(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
         let mut closing = Vec::new();
         let closing_len = Record::Closed.encode(&mut closing) as u64;
         if let Some(mut appender) = self.active.take() {
-            if appender.has_room(len + closing_len) {
+            if appender.has_space(len + closing_len) {
                 return Ok(appender);
             }
-            seal(&mut closing, appender.segment.number, appender.end);
+            finish_header(&mut closing, appender.segment.number, appender.end);
             appender.append(&closing, &mut self.blocks)?;
             appender.sync()?;
         }
@@ -485,7 +485,7 @@ impl Flusher {
         };
         let mut at = 0;
         for len in lens {
-            at += seal(&mut preamble[at..at + len], segment.number, 0);
+            at += finish_header(&mut preamble[at..at + len], segment.number, 0);
         }
         self.next_number += 1;
         self.segments.push(segment.number);

@@ -1,4 +1,4 @@
-//! The log without Raft: read by a command that founds a cluster anew, and begun for a member of the new one.
+//! The log without Raft: read by a restore or `--force-new-cluster`, and created for a member of the new cluster.
 
 use std::io;
 use std::path::Path;

@@ -2,7 +2,7 @@
 //!
 //! The checksum is seeded with the segment's number, so that what an earlier life left in a reused file never passes
 //! as a record. `synced` says how much of the segment was durable when the record was written: a valid record that
-//! knows of a damaged place as durable proves corruption, where otherwise the damage is a torn tail.
+//! knows of a damaged offset as durable proves corruption, where otherwise the damage is a torn tail.
 
 use bytes::Bytes;
 
@@ -36,7 +36,7 @@ pub enum Record {
 }
 
 impl Record {
-    /// Appends the record with an unsealed header; returns its padded length.
+    /// Appends the record with an unfinished header; returns its padded length.
     pub fn encode(&self, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         out.resize(start + HEADER, 0);
@@ -114,7 +114,7 @@ fn padded(payload: usize) -> usize {
 }
 
 /// Completes the header of the record at the start of `record`; returns the record's padded length.
-pub fn seal(record: &mut [u8], segment: u64, synced: u64) -> usize {
+pub fn finish_header(record: &mut [u8], segment: u64, synced: u64) -> usize {
     let payload = u32::from_le_bytes(record[8..12].try_into().expect("four bytes")) as usize;
     record[16..24].copy_from_slice(&synced.to_le_bytes());
     let sum = checksum(&record[8..HEADER + payload], segment);
@@ -188,14 +188,14 @@ pub fn is_record(magic: [u8; 4]) -> bool {
     magic == MAGIC.to_le_bytes()
 }
 
-/// Decodes foreign bytes as the payload of each kind of record, and as a framed record; whether they were any.
+/// Decodes arbitrary bytes as the payload of each kind of record, and as a framed record; whether they were any.
 pub fn decode_foreign(data: &Bytes) -> bool {
     let mut taken = false;
     for kind in 0..9 {
         if let Ok(record) = Record::decode(kind, FORMAT, data.clone()) {
             let mut out = Vec::new();
             record.encode(&mut out);
-            seal(&mut out, 1, 0);
+            finish_header(&mut out, 1, 0);
             let framed = Framed::at(&out.into(), 0, 1).expect("it was just sealed");
             assert_eq!(framed.decode().as_ref(), Ok(&record));
             // That a segment is closed takes no bytes.

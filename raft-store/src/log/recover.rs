@@ -83,12 +83,12 @@ pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenErro
     })
 }
 
-/// Ends a segment at the cut, so that what lies behind can never be read as its continuation.
+/// Ends a segment at the cut, so that what is behind can never be read as its continuation.
 fn close(segment: &Segment, offset: u64) -> std::io::Result<()> {
     use std::os::unix::fs::FileExt;
     let mut record = Vec::new();
     Record::Closed.encode(&mut record);
-    super::record::seal(&mut record, segment.number, offset);
+    super::record::finish_header(&mut record, segment.number, offset);
     segment.file.write_all_at(&record, offset)?;
     segment.file.sync_all()
 }

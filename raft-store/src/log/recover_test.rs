@@ -142,7 +142,7 @@ async fn a_flipped_byte_is_a_torn_tail_or_named_as_corruption() {
 }
 
 #[tokio::test]
-async fn what_lies_behind_a_cut_never_comes_back() {
+async fn truncated_records_never_come_back() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut bytes = sample(&path).await;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::record::HEADER;
 use super::spare::fill;
-use crate::descriptors::patiently;
+use crate::descriptors::open_with_retry;
 use crate::limits;
 
 /// An open segment.
@@ -85,7 +85,7 @@ impl Directory {
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
-        let entries = patiently(|| fs::read_dir(&self.path))?;
+        let entries = open_with_retry(|| fs::read_dir(&self.path))?;
         entries
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect()
@@ -112,7 +112,7 @@ impl Directory {
         self.sync()
     }
 
-    /// Makes segment `number` with room for at least `bytes`: of a spare file, or a short one, so that it is ready soon.
+    /// Creates segment `number` with capacity for at least `bytes`: from a spare file, or a short one, so that it is ready soon.
     pub fn create(&self, number: u64, bytes: u64) -> io::Result<Segment> {
         let path = self.path_of(number);
         if let Some(spare) = self.spares()?.first() {
@@ -122,7 +122,7 @@ impl Directory {
         }
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
-        let file = patiently(|| options.open(&path))?;
+        let file = open_with_retry(|| options.open(&path))?;
         let capacity = file.metadata()?.len();
         let short = self.segment_bytes.min(limits::LOG_SHORT_SEGMENT_BYTES);
         let wanted = capacity.max(bytes).max(short);
@@ -162,7 +162,7 @@ impl Directory {
 
     /// Makes created, renamed and removed names durable.
     pub fn sync(&self) -> io::Result<()> {
-        patiently(|| File::open(&self.path))?.sync_all()
+        open_with_retry(|| File::open(&self.path))?.sync_all()
     }
 }
 

@@ -38,7 +38,7 @@ impl SpareMaker {
         let thread = std::thread::Builder::new().name("log-spare".to_owned());
         let making = thread.spawn(move || {
             if let Err(error) = directory.make_spare(&stopping) {
-                tracing::debug!(%error, "the log's next segment could not be made ready");
+                tracing::debug!(%error, "failed to preallocate the next Raft log segment");
             }
         });
         self.making = making.ok();

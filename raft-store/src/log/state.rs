@@ -1,11 +1,11 @@
-//! What the log holds, in memory: where each entry lies on disk, and the newest entries themselves.
+//! What the log holds, in memory: where each entry is stored on disk, and the newest entries themselves.
 
 use std::collections::VecDeque;
 
 use crate::limits;
 use crate::raft::{Entry, LogId, Vote};
 
-/// Where a record lies.
+/// Where a record is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     pub segment: u64,

@@ -23,7 +23,7 @@ use super::segment::Directory;
 use super::spare::SpareMaker;
 use super::state::Position;
 use crate::config::OpenError;
-use crate::descriptors::patiently;
+use crate::descriptors::open_with_retry;
 use crate::disk::Disk;
 use crate::limits;
 use crate::metrics::Metrics;
@@ -39,7 +39,7 @@ pub struct LogStorage {
 }
 
 impl LogStorage {
-    /// Opens the log in `path`; `checkpoint_due` is told when the log has grown enough to be purged.
+    /// Opens the log in `path`; `checkpoint_due` is notified when the log has grown enough to be purged.
     pub fn open(
         path: &Path,
         segment_bytes: u64,
@@ -57,7 +57,7 @@ impl LogStorage {
         if found.torn_bytes > 0 {
             tracing::info!(
                 bytes = found.torn_bytes,
-                "cut an unfinished write from the end of the log"
+                "truncated a torn write at the end of the Raft log"
             );
         }
         let committed = found.state.committed;
@@ -149,9 +149,11 @@ impl LogReader {
         }
         let file = match self.files.entry(position.segment) {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
-            std::collections::hash_map::Entry::Vacant(entry) => entry.insert(patiently(|| {
-                File::open(self.directory.path_of(position.segment))
-            })?),
+            std::collections::hash_map::Entry::Vacant(entry) => {
+                entry.insert(open_with_retry(|| {
+                    File::open(self.directory.path_of(position.segment))
+                })?)
+            }
         };
         let mut bytes = vec![0; position.len as usize];
         file.read_exact_at(&mut bytes, u64::from(position.offset))?;
@@ -263,7 +265,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let written = written.wait_for(durable).await;
         written
             .map(drop)
-            .map_err(|_| io::Error::other("the log's flusher has ended"))
+            .map_err(|_| io::Error::other("the Raft log's flusher has stopped"))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

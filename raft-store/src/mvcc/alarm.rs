@@ -1,6 +1,8 @@
 //! Alarms: replicated facts about a member that change what the cluster takes, until someone takes them back.
 //!
 //! `NOSPACE` of any member refuses writes that need space, `CORRUPT` everything. They are rows of `meta`.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3alarm`.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +34,7 @@ impl Alarms {
         Ok(Self { on })
     }
 
-    /// Turns an alarm on. One that an operator must take back stays so.
+    /// Activates an alarm. One that an operator must disarm stays so.
     pub fn activate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) {
         let now = self
             .on
@@ -42,7 +44,7 @@ impl Alarms {
         writes.put(Family::Meta, key(alarm), vec![u8::from(*now)]);
     }
 
-    /// Turns an alarm off; whether it was on. What an operator must take back no member takes back by itself.
+    /// Deactivates an alarm; returns whether it was active. No member clears an alarm that an operator must disarm.
     pub fn deactivate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) -> bool {
         let at = (alarm.kind, alarm.member_id);
         if self.on.get(&at).is_none_or(|now| automatic && !now) {

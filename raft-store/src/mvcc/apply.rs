@@ -1,4 +1,6 @@
-//! Apply: one committed command after the other, each to an answer, changes, events and lease effects.
+//! Apply: one committed command after the other, each to a response, changes, events and lease effects.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/apply`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::alarm::Alarms;
-use super::allowance::Allowance;
 use super::engine::{EngineError, Family, Overlay, Read, Step, WriteSet};
+use super::read_budget::ReadBudget;
 use super::txn::Write;
-use super::{Failure, Horizon, keys, range};
+use super::{Failure, RevisionBounds, keys, range};
 use crate::codec::{Reader, put_i64};
 use crate::command::{Command, Outcome};
 use crate::planted::{Bug, planted};
@@ -19,7 +21,7 @@ use crate::*;
 /// The part of the state kept in memory: small, and rebuilt from the engine at start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mvcc {
-    pub horizon: Horizon,
+    pub horizon: RevisionBounds,
     /// Lease → granted time to live, seconds.
     pub leases: BTreeMap<i64, i64>,
     pub alarms: Arc<Alarms>,
@@ -28,16 +30,16 @@ pub struct Mvcc {
 /// What applying did besides changing rows.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// In order; a revision's events lie together.
+    /// In order; a revision's events are together.
     pub events: Vec<Arc<Event>>,
     pub leases: Vec<LeaseEffect>,
     /// The floor moved.
     pub compacted: bool,
 }
 
-/// Whether somebody waits for what was read. A member that follows or replays its log reads nothing for nobody.
+/// Whether somebody waits for what was read. A follower, or a member that replays its log, skips the reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Respond {
     Wanted,
     Unwanted,
 }
@@ -60,7 +62,7 @@ impl Mvcc {
                 .transpose()
                 .map_err(EngineError::damaged(Family::Meta))
         };
-        let horizon = Horizon {
+        let horizon = RevisionBounds {
             revision: number(REVISION)?.unwrap_or(1),
             compacted: number(COMPACTED)?.unwrap_or(0),
         };
@@ -80,7 +82,7 @@ impl Mvcc {
     }
 
     /// Applies one command that entered the log in `term`. `Err` is the engine's failure: apply must stop. The state is
-    /// the same whether the answer is wanted or not.
+    /// the same whether the response is wanted or not.
     pub fn apply(
         &mut self,
         base: &dyn Read,
@@ -88,10 +90,10 @@ impl Mvcc {
         effects: &mut Effects,
         term: u64,
         command: Command,
-        answer: Answer,
+        response: Respond,
     ) -> Result<Result<Outcome, Error>, EngineError> {
         let mut view = Overlay { base, writes };
-        match self.run(&mut view, effects, term, command, answer) {
+        match self.run(&mut view, effects, term, command, response) {
             Ok(outcome) => Ok(Ok(outcome)),
             Err(Failure::Refused(error)) => Ok(Err(error)),
             Err(Failure::Engine(error)) => Err(error),
@@ -104,7 +106,7 @@ impl Mvcc {
         effects: &mut Effects,
         term: u64,
         command: Command,
-        answer: Answer,
+        response: Respond,
     ) -> Result<Outcome, Failure> {
         self.alarms.check(&command)?;
         match command {
@@ -116,7 +118,7 @@ impl Mvcc {
             }),
             Command::Txn(request) => {
                 check_fence(view, term, request.fence.as_ref())?;
-                let mut left = (answer == Answer::Wanted).then(Allowance::of_write);
+                let mut left = (response == Respond::Wanted).then(ReadBudget::of_write);
                 let outcome = self.write(view, effects, |write| {
                     write.txn(request, &mut left).map(Outcome::Txn)
                 })?;
@@ -200,7 +202,7 @@ impl Mvcc {
         }))
     }
 
-    /// Answers with the alarm that is now on, or was turned off.
+    /// Returns the alarm that is now active, or was deactivated.
     fn set_alarm(
         &mut self,
         writes: &mut WriteSet,

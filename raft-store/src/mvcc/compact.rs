@@ -2,6 +2,8 @@
 //!
 //! Every change names the version it replaced, so a step looks only at the changes between the old floor and the
 //! new one, never at the keys. It only removes what no reader above the floor can see, so it need not be replicated.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/kvstore_compaction.go`.
 
 use super::engine::{EngineError, Family, Read, Step, WriteSet};
 use super::history;

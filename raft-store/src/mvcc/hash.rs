@@ -1,17 +1,19 @@
 //! The logical hash: equal on all members for the same revision and floor, however far each has cleaned up.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/hash.go`.
 
 use super::engine::Read;
 use super::history;
 use super::keys;
 use super::range;
 use super::record::Version;
-use super::{Failure, Horizon};
+use super::{Failure, RevisionBounds};
 use crate::HashKvResponse;
 
 /// Hashes every version that a reader at the floor or above, up to `revision`, could see; 0 = newest.
 pub fn hash_kv(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     revision: i64,
 ) -> Result<HashKvResponse, Failure> {
     range::check_revision(horizon, revision)?;

@@ -132,7 +132,8 @@ pub fn changes(
 }
 
 fn held(view: &dyn Read, at: Revision) -> Result<Change, EngineError> {
-    change(view, at)?.ok_or_else(|| EngineError::Io(format!("history lacks revision {at}")))
+    change(view, at)?
+        .ok_or_else(|| EngineError::Io(format!("revision {at} is missing from history")))
 }
 
 /// A `kv` row.

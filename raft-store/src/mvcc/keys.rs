@@ -1,11 +1,13 @@
 //! How the column families' keys are laid out, so that byte order is the order wanted.
 //!
 //! `current` uses the user's key as it is. `kv` escapes it (`00` → `00 ff`, end `00 01`) and appends the inverted
-//! revision: the marked versions of a key lie together, newest first. `rev` is revision and sub-revision, big-endian.
+//! revision: the marked versions of a key are together, newest first. `rev` is revision and sub-revision, big-endian.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/revision.go`.
 
 use std::fmt;
 
-/// A change's place in history: the revision, and its order within the transaction.
+/// A change's position in history: the revision, and its order within the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision {
     pub main: i64,

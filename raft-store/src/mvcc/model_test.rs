@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::apply::{Answer, Effects, Mvcc};
+use super::apply::{Effects, Mvcc, Respond};
 use super::compact::{self, Cleaned};
 use super::engine::{Family, MemoryEngine, WriteSet};
 use super::{hash, history, range};
@@ -240,17 +240,24 @@ impl Member {
     }
 
     fn apply(&mut self, command: Command, effects: &mut Effects) -> Result<Outcome, Error> {
-        self.apply_for(command, effects, Answer::Wanted)
+        self.apply_for(command, effects, Respond::Wanted)
     }
 
     fn apply_for(
         &mut self,
         command: Command,
         effects: &mut Effects,
-        answer: Answer,
+        response: Respond,
     ) -> Result<Outcome, Error> {
         self.mvcc
-            .apply(&self.engine, &mut self.writes, effects, 1, command, answer)
+            .apply(
+                &self.engine,
+                &mut self.writes,
+                effects,
+                1,
+                command,
+                response,
+            )
             .unwrap()
     }
 
@@ -313,13 +320,13 @@ fn check_parts(member: &Member, revision: i64, all: &Result<RangeResponse, Error
 fn check_reads(member: &Member, model: &Model) {
     let newest = model.revision();
     for revision in 0..=newest + 1 {
-        let answer = member.read(KeyRange::all(), revision);
-        check_parts(member, revision, &answer);
+        let response = member.read(KeyRange::all(), revision);
+        check_parts(member, revision, &response);
         if revision > newest {
-            assert_eq!(answer, Err(Error::FutureRevision { revision: newest }));
+            assert_eq!(response, Err(Error::FutureRevision { revision: newest }));
         } else if revision > 0 && revision < model.compacted {
             assert_eq!(
-                answer,
+                response,
                 Err(Error::Compacted {
                     compact_revision: model.compacted
                 })
@@ -327,12 +334,12 @@ fn check_reads(member: &Member, model: &Model) {
         } else {
             let at = if revision == 0 { newest } else { revision };
             let expected: Vec<_> = model.at(at).values().cloned().collect();
-            let answer = answer.unwrap();
+            let response = response.unwrap();
             assert_eq!(
-                (answer.revision, answer.count),
+                (response.revision, response.count),
                 (newest, expected.len() as i64)
             );
-            assert_eq!(answer.kvs, expected, "at revision {revision}");
+            assert_eq!(response.kvs, expected, "at revision {revision}");
         }
     }
 }
@@ -371,9 +378,9 @@ proptest! {
         let mut effects = Effects::default();
         for (command, commit, clean) in commands {
             let expected = model.apply(&command);
-            let answer = member.apply(command.clone(), &mut effects);
-            prop_assert_eq!(answer.map(drop), expected);
-            let _ = lazy.apply_for(command, &mut Effects::default(), Answer::Unwanted);
+            let response = member.apply(command.clone(), &mut effects);
+            prop_assert_eq!(response.map(drop), expected);
+            let _ = lazy.apply_for(command, &mut Effects::default(), Respond::Unwanted);
             if commit {
                 member.commit();
                 if clean {

@@ -6,35 +6,35 @@ use std::cmp::Ordering;
 
 use bytes::{Bytes, BytesMut};
 
-use super::allowance::Allowance;
 use super::engine::{EngineError, Family, Read, Step};
 use super::history::{self, Past};
 use super::keys::{self, Revision};
+use super::read_budget::ReadBudget;
 use super::record::{Change, Current};
 use super::rows::{self, Rows};
-use super::{Failure, Horizon};
+use super::{Failure, RevisionBounds};
 use crate::{
     Error, KeyRange, KeyValue, RangeEnd, RangeRequest, RangeResponse, SortOrder, SortTarget, limits,
 };
 
-/// Answers a range request; `horizon` says which revisions the view holds.
+/// Executes a range request; `horizon` says which revisions the view holds.
 pub fn range(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &RangeRequest,
 ) -> Result<RangeResponse, Failure> {
-    range_within(view, horizon, request, &mut Allowance::default())
+    range_within(view, horizon, request, &mut ReadBudget::default())
 }
 
 /// As [`range`], but refused with `AnswerTooLarge` as soon as it takes more than is left; what it took is taken off.
 pub fn range_within(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &RangeRequest,
-    left: &mut Allowance,
+    left: &mut ReadBudget,
 ) -> Result<RangeResponse, Failure> {
     check_revision(horizon, request.revision)?;
-    let found = Found::new(request);
+    let found = Collector::new(request);
     let found = scan(view, horizon, request, found, left)?;
     Ok(found.into_response(horizon.revision, request))
 }
@@ -42,18 +42,18 @@ pub fn range_within(
 /// Takes off what is `left` as much as [`range_within`] would, without keeping any of it.
 pub fn measure(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &RangeRequest,
-    left: &mut Allowance,
+    left: &mut ReadBudget,
 ) -> Result<(), Failure> {
     check_revision(horizon, request.revision)?;
-    let mut found = Found::new(request);
+    let mut found = Collector::new(request);
     found.copies = false;
     scan(view, horizon, request, found, left).map(drop)
 }
 
-/// Whether the answer is nothing but what the range holds now, in order.
-pub fn is_plain(horizon: Horizon, request: &RangeRequest) -> bool {
+/// Whether the response is nothing but what the range holds now, in order.
+pub fn is_plain(horizon: RevisionBounds, request: &RangeRequest) -> bool {
     request.range.end != RangeEnd::Single
         && !is_historical(horizon, request)
         && !has_filters(request)
@@ -69,8 +69,8 @@ pub fn piece(
     request: &RangeRequest,
     bytes: usize,
 ) -> Result<(Vec<KeyValue>, Option<Bytes>), EngineError> {
-    let mut found = Found::new(request);
-    found.left = Allowance::of_piece(bytes);
+    let mut found = Collector::new(request);
+    found.left = ReadBudget::of_piece(bytes);
     scan_current(view, &request.range, &mut found)?;
     let last = found.kvs.last().filter(|_| found.left.is_exceeded());
     let next = last.map(|last| Bytes::from([&last.key[..], b"\0"].concat()));
@@ -79,11 +79,11 @@ pub fn piece(
 
 fn scan(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &RangeRequest,
-    mut found: Found,
-    left: &mut Allowance,
-) -> Result<Found, Failure> {
+    mut found: Collector,
+    left: &mut ReadBudget,
+) -> Result<Collector, Failure> {
     found.left = *left;
     if is_historical(horizon, request) {
         scan_history(view, &request.range, request.revision, &mut found)?;
@@ -100,14 +100,14 @@ fn scan(
 /// As [`range`], from rows that are known; none if not all of them are, if they are many, or history is asked for.
 pub fn known_range(
     rows: &mut Rows,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &RangeRequest,
 ) -> Result<Option<RangeResponse>, Failure> {
     check_revision(horizon, request.revision)?;
     if is_historical(horizon, request) {
         return Ok(None);
     }
-    let mut found = Found::new(request);
+    let mut found = Collector::new(request);
     let key = &request.range.key;
     if request.range.end == RangeEnd::Single {
         let Some(row) = rows.get(key) else {
@@ -130,7 +130,7 @@ pub fn known_range(
 }
 
 /// The rows that a request asks for, as they are in the engine.
-pub enum Few {
+pub enum PrefetchedRows {
     One(Option<Bytes>),
     /// In order, with their keys.
     Many(Vec<(Bytes, Bytes)>),
@@ -139,15 +139,15 @@ pub enum Few {
 /// Reads what [`range`] would; none if it is much, or history is asked for.
 pub fn read_few(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &RangeRequest,
-) -> Result<Option<Few>, Failure> {
+) -> Result<Option<PrefetchedRows>, Failure> {
     if is_historical(horizon, request) {
         return Ok(None);
     }
     if request.range.end == RangeEnd::Single {
         let row = view.get(Family::Current, &request.range.key)?;
-        return Ok(Some(Few::One(row)));
+        return Ok(Some(PrefetchedRows::One(row)));
     }
     let (start, end) = bounds(&request.range);
     let mut rows = Vec::new();
@@ -162,24 +162,24 @@ pub fn read_few(
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
         Ok(Step::Next)
     })?;
-    Ok(few.then_some(Few::Many(rows)))
+    Ok(few.then_some(PrefetchedRows::Many(rows)))
 }
 
-impl Few {
-    /// The answer to the request that it was read for.
-    pub fn answer(
+impl PrefetchedRows {
+    /// The response to the request that it was read for.
+    pub fn respond(
         &self,
-        horizon: Horizon,
+        horizon: RevisionBounds,
         request: &RangeRequest,
     ) -> Result<RangeResponse, EngineError> {
-        let mut found = Found::new(request);
+        let mut found = Collector::new(request);
         match self {
-            Few::One(row) => {
+            PrefetchedRows::One(row) => {
                 if let Some(row) = row {
                     found.take(&request.range.key, row)?;
                 }
             }
-            Few::Many(rows) => {
+            PrefetchedRows::Many(rows) => {
                 for (key, row) in rows {
                     found.take(key, row)?;
                 }
@@ -192,8 +192,8 @@ impl Few {
     pub fn keep(&self, rows: &mut Rows, request: &RangeRequest) {
         let (start, end) = bounds(&request.range);
         let size = match self {
-            Few::One(row) => rows::size(&start, row.as_ref().map_or(0, Bytes::len)),
-            Few::Many(few) => few
+            PrefetchedRows::One(row) => rows::size(&start, row.as_ref().map_or(0, Bytes::len)),
+            PrefetchedRows::Many(few) => few
                 .iter()
                 .map(|(key, row)| rows::size(key, row.len()))
                 .sum(),
@@ -202,18 +202,18 @@ impl Few {
             return;
         }
         match self {
-            Few::One(row) => rows.learn(&request.range.key, row.clone()),
-            Few::Many(few) => rows.fill(&start, end.as_deref(), few),
+            PrefetchedRows::One(row) => rows.learn(&request.range.key, row.clone()),
+            PrefetchedRows::Many(few) => rows.fill(&start, end.as_deref(), few),
         }
     }
 }
 
-fn is_historical(horizon: Horizon, request: &RangeRequest) -> bool {
+fn is_historical(horizon: RevisionBounds, request: &RangeRequest) -> bool {
     request.revision > 0 && request.revision < horizon.revision
 }
 
 /// Refuses revisions the store does not hold (yet or any more).
-pub fn check_revision(horizon: Horizon, revision: i64) -> Result<(), Error> {
+pub fn check_revision(horizon: RevisionBounds, revision: i64) -> Result<(), Error> {
     if revision > horizon.revision {
         return Err(Error::FutureRevision {
             revision: horizon.revision,
@@ -258,9 +258,9 @@ pub fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
     (start, end)
 }
 
-/// Collects what a scan meets: counts all, keeps what the answer needs.
-struct Found {
-    /// Room for keys and values: one allocation for many.
+/// Collects what a scan meets: counts all, keeps what the response needs.
+struct Collector {
+    /// An arena for keys and values: one allocation for many.
     room: BytesMut,
     kvs: Vec<KeyValue>,
     count: i64,
@@ -270,10 +270,10 @@ struct Found {
     /// Whether they are kept, or only counted.
     copies: bool,
     /// What a scan may still meet and keep.
-    left: Allowance,
+    left: ReadBudget,
 }
 
-impl Found {
+impl Collector {
     fn new(request: &RangeRequest) -> Self {
         let needs_all = request.sort_target != SortTarget::Key
             || request.sort_order == SortOrder::Descend
@@ -292,7 +292,7 @@ impl Found {
             keep,
             values,
             copies: true,
-            left: Allowance::default(),
+            left: ReadBudget::default(),
         }
     }
 
@@ -410,7 +410,11 @@ fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
     }
 }
 
-fn scan_current(view: &dyn Read, range: &KeyRange, found: &mut Found) -> Result<(), EngineError> {
+fn scan_current(
+    view: &dyn Read,
+    range: &KeyRange,
+    found: &mut Collector,
+) -> Result<(), EngineError> {
     if range.end == RangeEnd::Single {
         if let Some(current) = current(view, &range.key)?
             && found.count()
@@ -436,7 +440,7 @@ fn scan_history(
     view: &dyn Read,
     range: &KeyRange,
     revision: i64,
-    found: &mut Found,
+    found: &mut Collector,
 ) -> Result<(), EngineError> {
     let (start, end) = bounds(range);
     history::scan(view, &start, end.as_deref(), revision, &mut |key, past| {

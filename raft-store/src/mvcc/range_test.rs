@@ -1,6 +1,6 @@
 //! Range options, nested transactions and fences, case by case.
 
-use super::apply::{Answer, Effects, Mvcc};
+use super::apply::{Effects, Mvcc, Respond};
 use super::engine::{MemoryEngine, WriteSet};
 use super::range;
 use crate::command::{Command, Outcome};
@@ -24,12 +24,12 @@ impl Member {
     }
 
     fn apply(&mut self, command: Command) -> Result<Outcome, Error> {
-        self.apply_for(command, Answer::Wanted)
+        self.apply_for(command, Respond::Wanted)
     }
 
-    fn apply_for(&mut self, command: Command, answer: Answer) -> Result<Outcome, Error> {
+    fn apply_for(&mut self, command: Command, reply: Respond) -> Result<Outcome, Error> {
         let mut writes = WriteSet::default();
-        let answer = self
+        let reply = self
             .mvcc
             .apply(
                 &self.engine,
@@ -37,11 +37,11 @@ impl Member {
                 &mut Effects::default(),
                 7,
                 command,
-                answer,
+                reply,
             )
             .unwrap();
         self.engine.commit(&mut writes);
-        answer
+        reply
     }
 
     fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Error> {
@@ -52,7 +52,7 @@ impl Member {
     }
 
     fn range(&self, request: RangeRequest) -> (Vec<String>, bool, i64) {
-        let answer = range::range(&self.engine, self.mvcc.horizon, &request).unwrap();
+        let reply = range::range(&self.engine, self.mvcc.horizon, &request).unwrap();
         let text = |kv: &KeyValue| {
             format!(
                 "{}={}",
@@ -61,9 +61,9 @@ impl Member {
             )
         };
         (
-            answer.kvs.iter().map(text).collect(),
-            answer.more,
-            answer.count,
+            reply.kvs.iter().map(text).collect(),
+            reply.more,
+            reply.count,
         )
     }
 }
@@ -201,21 +201,21 @@ fn compares_see_the_state_before_and_reads_see_earlier_writes() {
         RequestOp::Txn(nested),
         RequestOp::DeleteRange(delete),
     ];
-    let answer = member
+    let reply = member
         .txn(TxnRequest {
             success,
             ..Default::default()
         })
         .unwrap();
-    assert_eq!(answer.revision, 6);
+    assert_eq!(reply.revision, 6);
     let [
         ResponseOp::Range(before),
         ResponseOp::Put(_),
         ResponseOp::Txn(nested),
         ResponseOp::DeleteRange(deleted),
-    ] = &answer.responses[..]
+    ] = &reply.responses[..]
     else {
-        panic!("{answer:?}")
+        panic!("{reply:?}")
     };
     assert_eq!((before.count, before.revision), (0, 5));
     assert!(nested.succeeded, "the comparison saw the state before");
@@ -279,13 +279,13 @@ fn nothing_fails_half_way() {
 }
 
 #[test]
-fn what_is_written_does_not_depend_on_the_answer() {
-    let value = limits::MAX_TXN_ANSWER_BYTES / 64;
+fn what_is_written_does_not_depend_on_the_response() {
+    let value = limits::MAX_TXN_RESPONSE_BYTES / 64;
     let read = RequestOp::Range(RangeRequest {
         range: KeyRange::single("large"),
         ..Default::default()
     });
-    let check = |reads: usize, answer: Answer, expected: Result<i64, Error>| {
+    let check = |reads: usize, reply: Respond, expected: Result<i64, Error>| {
         let mut member = Member::new();
         let large = PutRequest {
             key: "large".into(),
@@ -298,17 +298,17 @@ fn what_is_written_does_not_depend_on_the_answer() {
             success,
             ..Default::default()
         };
-        let outcome = member.apply_for(Command::Txn(request), answer);
+        let outcome = member.apply_for(Command::Txn(request), reply);
         let revision = outcome.map(|outcome| match outcome {
             Outcome::Txn(response) => response.revision,
             other => panic!("{other:?}"),
         });
-        assert_eq!(revision, expected, "{reads} reads, {answer:?}");
+        assert_eq!(revision, expected, "{reads} reads, {reply:?}");
         assert_eq!(member.mvcc.horizon.revision, 6);
     };
-    check(63, Answer::Wanted, Ok(6));
-    check(64, Answer::Wanted, Err(Error::AnswerLost));
-    check(64, Answer::Unwanted, Ok(6));
+    check(63, Respond::Wanted, Ok(6));
+    check(64, Respond::Wanted, Err(Error::AnswerLost));
+    check(64, Respond::Unwanted, Ok(6));
 }
 
 #[test]
@@ -321,7 +321,7 @@ fn a_fence_that_does_not_hold_stops_the_write() {
             ..Default::default()
         };
         assert_eq!(
-            Member::new().txn(request).map(|answer| answer.succeeded),
+            Member::new().txn(request).map(|reply| reply.succeeded),
             expected,
             "{fence:?}"
         );

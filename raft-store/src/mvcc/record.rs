@@ -1,6 +1,6 @@
 //! The values of the column families: what is known of a key now, of a version, of a change.
 //!
-//! Each begins with a format byte. The value of a key lies in `current` and in its change's `rev` row; `kv` marks some
+//! Each begins with a format byte. The value of a key is in `current` and in its change's `rev` row; `kv` marks some
 //! of the changes of a key.
 
 use bytes::Bytes;

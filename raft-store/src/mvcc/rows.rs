@@ -1,4 +1,4 @@
-//! The `current` rows that were written or read lately, in order, and where no others lie between them: what is known of
+//! The `current` rows that were written or read lately, in order, and where no others are between them: what is known of
 //! a key or a range need not be looked for in the engine, which asks each of its files.
 //!
 //! Bounded in size: what was not used lately goes, a row at a time. Must not know what a row means.
@@ -21,15 +21,15 @@ enum Row {
     Is(Bytes),
     /// There is none.
     Absent,
-    /// Nothing: the place is only the end of a range.
+    /// Nothing: the slot is only the end of a range.
     Unknown,
 }
 
-/// A place in the order of keys.
+/// A position in key order.
 #[derive(Debug)]
-struct Place {
+struct Slot {
     row: Row,
-    /// No row lies between this place and the next, or the end if there is none.
+    /// There is no row between this slot and the next, or the end if there is none.
     joined: bool,
     /// Again, since it came or eviction passed by.
     used: bool,
@@ -38,8 +38,8 @@ struct Place {
 /// The rows that are known: those of the state after the batch that was noted last.
 #[derive(Debug)]
 pub struct Rows {
-    places: BTreeMap<Bytes, Place>,
-    /// Of all places.
+    slots: BTreeMap<Bytes, Slot>,
+    /// Of all slots.
     bytes: usize,
     /// How far eviction has come.
     hand: Bytes,
@@ -50,7 +50,7 @@ pub struct Rows {
 impl Default for Rows {
     fn default() -> Self {
         Self {
-            places: BTreeMap::new(),
+            slots: BTreeMap::new(),
             bytes: 0,
             hand: Bytes::new(),
             asked: vec![0; limits::ASKED_RANGES],
@@ -74,22 +74,22 @@ impl Row {
     }
 }
 
-/// What a place takes that holds a row of `row` bytes, the tree's share of it included.
+/// The size of a slot that holds a row of `row` bytes, including the tree's overhead.
 pub fn size(key: &[u8], row: usize) -> usize {
-    const PLACE: usize = 128;
-    PLACE + key.len() + row
+    const SLOT_BYTES: usize = 128;
+    SLOT_BYTES + key.len() + row
 }
 
 impl Rows {
     /// The row of `key`, if it is known whether there is one.
     pub fn get(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
         let below = (Unbounded, Included(key));
-        let (at, place) = self.places.range_mut::<[u8], _>(below).next_back()?;
+        let (at, slot) = self.slots.range_mut::<[u8], _>(below).next_back()?;
         if at != key {
-            return place.joined.then_some(None);
+            return slot.joined.then_some(None);
         }
-        place.used = true;
-        match &place.row {
+        slot.used = true;
+        match &slot.row {
             Row::Is(row) => Some(Some(row.clone())),
             Row::Absent => Some(None),
             Row::Unknown => None,
@@ -108,20 +108,20 @@ impl Rows {
             return Ok(true);
         }
         let below = (Unbounded, Excluded(start));
-        let before = self.places.range::<[u8], _>(below).next_back();
-        let mut joined = before.is_some_and(|(_, place)| place.joined);
+        let before = self.slots.range::<[u8], _>(below).next_back();
+        let mut joined = before.is_some_and(|(_, slot)| slot.joined);
         let within = (Included(start), end.map_or(Unbounded, Excluded));
-        for (key, place) in self.places.range_mut::<[u8], _>(within) {
+        for (key, slot) in self.slots.range_mut::<[u8], _>(within) {
             if !joined && key != start {
                 return Ok(false);
             }
-            place.used = true;
-            match &place.row {
+            slot.used = true;
+            match &slot.row {
                 Row::Is(row) if !visit(key, row)? => return Ok(false),
                 Row::Is(_) | Row::Absent => {}
                 Row::Unknown => return Ok(false),
             }
-            joined = place.joined;
+            joined = slot.joined;
         }
         Ok(joined)
     }
@@ -141,14 +141,14 @@ impl Rows {
 
     fn put(&mut self, key: &Bytes, row: Row) {
         let below = (Unbounded, Included(&key[..]));
-        let before = self.places.range_mut::<[u8], _>(below).next_back();
+        let before = self.slots.range_mut::<[u8], _>(below).next_back();
         let joined = match before {
-            Some((at, place)) if at == key => {
-                self.bytes = self.bytes - place.row.len() + row.len();
-                (place.row, place.used) = (row, true);
+            Some((at, slot)) if at == key => {
+                self.bytes = self.bytes - slot.row.len() + row.len();
+                (slot.row, slot.used) = (row, true);
                 return self.evict();
             }
-            Some((_, place)) => place.joined,
+            Some((_, slot)) => slot.joined,
             None => false,
         };
         self.insert(Bytes::copy_from_slice(key), row, joined);
@@ -156,12 +156,12 @@ impl Rows {
 
     fn insert(&mut self, key: Bytes, row: Row, joined: bool) {
         self.bytes += size(&key, row.len());
-        let place = Place {
+        let slot = Slot {
             row,
             joined,
             used: false,
         };
-        self.places.insert(key, place);
+        self.slots.insert(key, slot);
         self.evict();
     }
 
@@ -186,14 +186,14 @@ impl Rows {
             self.mark_end(end);
         }
         let within = (Included(start), end.map_or(Unbounded, Excluded));
-        for (_, place) in self.places.range_mut::<[u8], _>(within) {
+        for (_, slot) in self.slots.range_mut::<[u8], _>(within) {
             // Whatever was not known here is among the rows, or absent.
-            if matches!(place.row, Row::Unknown) {
-                place.row = Row::Absent;
+            if matches!(slot.row, Row::Unknown) {
+                slot.row = Row::Absent;
             }
-            place.joined = true;
+            slot.joined = true;
         }
-        if !self.places.contains_key(start) {
+        if !self.slots.contains_key(start) {
             self.insert(Bytes::copy_from_slice(start), Row::Absent, true);
         }
         for (key, row) in rows {
@@ -201,11 +201,11 @@ impl Rows {
         }
     }
 
-    /// Makes `end` a place, unless what lies around it is known: what is joined below it must not reach beyond it.
+    /// Makes `end` a slot, unless its surroundings are known: what is joined below it must not reach beyond it.
     fn mark_end(&mut self, end: &[u8]) {
         let below = (Unbounded, Included(end));
-        match self.places.range::<[u8], _>(below).next_back() {
-            Some((at, place)) if at == end || place.joined => {}
+        match self.slots.range::<[u8], _>(below).next_back() {
+            Some((at, slot)) if at == end || slot.joined => {}
             _ => self.insert(Bytes::copy_from_slice(end), Row::Unknown, false),
         }
     }
@@ -214,17 +214,17 @@ impl Rows {
     fn evict(&mut self) {
         // No more, so that there is no long pause when all was used.
         let mut spared = 3;
-        while self.bytes > limits::KNOWN_ROWS_BYTES && !self.places.is_empty() {
+        while self.bytes > limits::KNOWN_ROWS_BYTES && !self.slots.is_empty() {
             let from = (Included(&self.hand[..]), Unbounded);
-            let Some((key, place)) = self.places.range_mut::<[u8], _>(from).next() else {
+            let Some((key, slot)) = self.slots.range_mut::<[u8], _>(from).next() else {
                 self.hand = Bytes::new();
                 continue;
             };
             let key = key.clone();
-            if spared > 0 && std::mem::take(&mut place.used) {
+            if spared > 0 && std::mem::take(&mut slot.used) {
                 spared -= 1;
                 let behind = (Excluded(&key[..]), Unbounded);
-                let next = self.places.range::<[u8], _>(behind).next();
+                let next = self.slots.range::<[u8], _>(behind).next();
                 self.hand = next.map_or_else(Bytes::new, |(key, _)| key.clone());
             } else {
                 self.remove(&key);
@@ -234,12 +234,12 @@ impl Rows {
     }
 
     fn remove(&mut self, key: &[u8]) {
-        let Some(removed) = self.places.remove(key) else {
+        let Some(removed) = self.slots.remove(key) else {
             return;
         };
         self.bytes -= size(key, removed.row.len());
         let below = (Unbounded, Excluded(key));
-        if let Some((_, before)) = self.places.range_mut::<[u8], _>(below).next_back() {
+        if let Some((_, before)) = self.slots.range_mut::<[u8], _>(below).next_back() {
             before.joined &= removed.joined && matches!(removed.row, Row::Absent);
         }
     }
@@ -346,9 +346,9 @@ mod tests {
                 }
             }
             let sizes = rows
-                .places
+                .slots
                 .iter()
-                .map(|(key, place)| size(key, place.row.len()));
+                .map(|(key, slot)| size(key, slot.row.len()));
             assert_eq!(rows.bytes, sizes.sum::<usize>(), "seed {seed}");
             assert!(rows.bytes <= limits::KNOWN_ROWS_BYTES, "seed {seed}");
         }
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_wanted_if_there_is_room_or_it_is_asked_for_again() {
+    fn a_range_is_cached_if_it_fits_or_is_requested_again() {
         let mut rows = Rows::default();
         assert!(rows.wants(b"a", Some(b"b"), limits::KNOWN_ROWS_BYTES));
         rows.learn(&Bytes::from_static(b"k"), None);

@@ -1,6 +1,8 @@
 //! Writes: put, delete and transactions on the state, as one revision.
 //!
 //! A write is checked completely before it changes anything, so nothing ever fails half way.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/txn`.
 
 mod reads;
 
@@ -8,13 +10,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::allowance::Allowance;
 use super::engine::{EngineError, Family, Overlay, Read, Step};
 use super::history;
 use super::keys::{self, Revision};
 use super::range;
+use super::read_budget::ReadBudget;
 use super::record::{Change, Current, Version};
-use super::{Failure, Horizon};
+use super::{Failure, RevisionBounds};
 use crate::planted::{Bug, planted};
 use crate::*;
 pub use reads::{is_read_only, is_serializable, measure, read_only};
@@ -23,7 +25,7 @@ pub use reads::{is_read_only, is_serializable, measure, read_only};
 pub struct Write<'a, 'e> {
     pub view: &'a mut Overlay<'e>,
     /// Before the write.
-    pub before: Horizon,
+    pub before: RevisionBounds,
     pub events: &'a mut Vec<Arc<Event>>,
     changes: u32,
 }
@@ -31,7 +33,7 @@ pub struct Write<'a, 'e> {
 impl<'a, 'e> Write<'a, 'e> {
     pub fn new(
         view: &'a mut Overlay<'e>,
-        before: Horizon,
+        before: RevisionBounds,
         events: &'a mut Vec<Arc<Event>>,
     ) -> Self {
         Self {
@@ -47,8 +49,8 @@ impl<'a, 'e> Write<'a, 'e> {
         self.before.revision + i64::from(self.changes > 0)
     }
 
-    fn horizon(&self) -> Horizon {
-        Horizon {
+    fn horizon(&self) -> RevisionBounds {
+        RevisionBounds {
             revision: self.revision(),
             ..self.before
         }
@@ -235,10 +237,10 @@ impl<'a, 'e> Write<'a, 'e> {
     pub fn txn(
         &mut self,
         request: TxnRequest,
-        left: &mut Option<Allowance>,
+        left: &mut Option<ReadBudget>,
     ) -> Result<TxnResponse, Failure> {
         // Every member must take the same path, however much there is to read for it.
-        let path = Path::take(self.view, &request, &mut Allowance::default())?;
+        let path = Path::take(self.view, &request, &mut ReadBudget::default())?;
         self.check_branch(path.branch(&request), &path)?;
         self.run_txn(request, &path, left)
     }
@@ -263,7 +265,7 @@ impl<'a, 'e> Write<'a, 'e> {
         &mut self,
         request: TxnRequest,
         path: &Path,
-        left: &mut Option<Allowance>,
+        left: &mut Option<ReadBudget>,
     ) -> Result<TxnResponse, Failure> {
         let ops = if path.succeeded {
             request.success
@@ -292,18 +294,18 @@ impl<'a, 'e> Write<'a, 'e> {
         })
     }
 
-    /// Reads for the answer; nothing if there is none, or it has become too large.
+    /// Reads for the response; nothing if there is none, or it has become too large.
     fn read(
         &self,
         request: &RangeRequest,
-        left: &mut Option<Allowance>,
+        left: &mut Option<ReadBudget>,
     ) -> Result<RangeResponse, Failure> {
         let Some(left) = left.as_mut().filter(|left| !left.is_exceeded()) else {
             return Ok(RangeResponse::default());
         };
         match range::range_within(self.view, self.horizon(), request, left) {
             Err(Failure::Refused(Error::AnswerTooLarge)) => Ok(RangeResponse::default()),
-            answer => answer,
+            reply => reply,
         }
     }
 }
@@ -316,7 +318,7 @@ struct Path {
 
 impl Path {
     /// Refused if the comparisons read more than is `left`.
-    fn take(view: &dyn Read, request: &TxnRequest, left: &mut Allowance) -> Result<Self, Failure> {
+    fn take(view: &dyn Read, request: &TxnRequest, left: &mut ReadBudget) -> Result<Self, Failure> {
         let mut path = Path {
             succeeded: true,
             nested: Vec::new(),
@@ -344,7 +346,7 @@ impl Path {
     }
 }
 
-fn holds(view: &dyn Read, compare: &Compare, left: &mut Allowance) -> Result<bool, EngineError> {
+fn holds(view: &dyn Read, compare: &Compare, left: &mut ReadBudget) -> Result<bool, EngineError> {
     if compare.range.end == RangeEnd::Single {
         let current = range::current(view, &compare.range.key)?;
         return Ok(holds_for(compare, current.as_ref()));

@@ -1,4 +1,6 @@
 //! Checks of a request by itself, before it is proposed: what etcd refuses without looking at the state.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/key.go`.
 
 use std::collections::BTreeSet;
 

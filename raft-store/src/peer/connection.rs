@@ -1,4 +1,4 @@
-//! The calling side of one connection: many calls under way at once, told apart by their numbers.
+//! The calling side of one connection: many calls in progress at once, distinguished by their numbers.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt, BufReader, ReadHalf};
 use tokio::sync::{mpsc, oneshot};
 
 use super::frame::{Frame, Kind};
-use super::greeting::{Hello, Refusal};
+use super::handshake::{Hello, Rejection};
 use super::link::PeerError;
 use super::net::PeerStream;
 use crate::limits;
@@ -65,17 +65,17 @@ impl Connection {
             .expect("a greeting is JSON")
             .into();
         let mut bytes = Vec::new();
-        let greeting = Frame {
+        let handshake = Frame {
             kind: Kind::Hello,
             number: 0,
             body,
         };
-        greeting.write_to(&mut bytes);
+        handshake.write_to(&mut bytes);
         stream.write_all(&bytes).await?;
         stream.flush().await?;
-        let answer = Frame::read(&mut stream, limits::PEER_GREETING_BYTES).await?;
-        let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        let verdict: Result<(), Refusal> = serde_json::from_slice(&answer.body)
+        let response = Frame::read(&mut stream, limits::PEER_HELLO_BYTES).await?;
+        let response = response.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+        let verdict: Result<(), Rejection> = serde_json::from_slice(&response.body)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         verdict?;
         let (out, frames) = mpsc::channel(limits::PEER_CALLS);
@@ -86,15 +86,15 @@ impl Connection {
         let (reading, ping) = (calls.clone(), out.downgrade());
         let (sent, received) = (metrics.sent, metrics.received);
         let reader = runtime.spawn(async move {
-            if let Err(error) = read_answers(read, &reading, ping, silence, &received).await {
-                tracing::debug!(%error, "a connection to a member broke");
+            if let Err(error) = read_responses(read, &reading, ping, silence, &received).await {
+                tracing::debug!(%error, "a peer connection failed");
             }
             reading.close();
         });
         let writing = calls.clone();
         runtime.spawn(async move {
             if let Err(error) = write_frames(write, frames, &sent).await {
-                tracing::debug!(%error, "a connection to a member broke");
+                tracing::debug!(%error, "a peer connection failed");
             }
             writing.close();
             reader.abort();
@@ -110,17 +110,17 @@ impl Connection {
         self.calls.waiting.lock().is_some()
     }
 
-    /// Sends a call now; what is returned waits for its answer.
+    /// Sends a call now; what is returned waits for its response.
     pub fn start(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         match self.calls.waiting.lock().as_mut() {
             Some(waiting) => waiting.insert(number, sender),
             None => return Err(PeerError::Broken),
         };
         let call = Call {
             number,
-            answer,
+            response,
             calls: self.calls.clone(),
         };
         let frame = Frame { kind, number, body };
@@ -129,10 +129,10 @@ impl Connection {
     }
 }
 
-/// A call that was sent. To drop it is to ignore the answer.
+/// A call that was sent. To drop it is to ignore the response.
 pub struct Call {
     number: u64,
-    answer: oneshot::Receiver<Outcome>,
+    response: oneshot::Receiver<Outcome>,
     calls: Arc<Calls>,
 }
 
@@ -140,10 +140,10 @@ impl Future for Call {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
-        let answer = Pin::new(&mut self.answer);
-        answer
+        let response = Pin::new(&mut self.response);
+        response
             .poll(context)
-            .map(|answer| answer.unwrap_or(Err(PeerError::Broken)))
+            .map(|response| response.unwrap_or(Err(PeerError::Broken)))
     }
 }
 
@@ -153,8 +153,8 @@ impl Drop for Call {
     }
 }
 
-/// Hands out answers. A member that owes answers and says nothing for long is taken for gone.
-async fn read_answers(
+/// Dispatches responses. A member that has calls pending and stays silent for long is considered gone.
+async fn read_responses(
     read: ReadHalf<Box<dyn PeerStream>>,
     calls: &Calls,
     out: mpsc::WeakSender<Frame>,
@@ -196,7 +196,7 @@ async fn read_answers(
             continue;
         };
         let outcome = match frame.kind {
-            Kind::Answer => Ok(frame.body),
+            Kind::Reply => Ok(frame.body),
             _ => Err(serde_json::from_slice(&frame.body)
                 .map_or_else(|_| PeerError::Broken, PeerError::Failed)),
         };

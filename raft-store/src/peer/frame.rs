@@ -25,8 +25,8 @@ pub enum Kind {
     SnapshotEnd = 14,
     Ping = 15,
     HashKv = 16,
-    /// The answer to the call of the same number.
-    Answer = 128,
+    /// The response to the call of the same number.
+    Reply = 128,
     /// Likewise, but the call failed.
     Failure = 129,
 }
@@ -51,7 +51,7 @@ impl Kind {
             SnapshotEnd,
             Ping,
             HashKv,
-            Answer,
+            Reply,
             Failure,
         ];
         all.into_iter().find(|kind| *kind as u8 == raw)
@@ -61,13 +61,13 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
     pub kind: Kind,
-    /// Chosen by the caller; its answer has the same.
+    /// Chosen by the caller; its response has the same.
     pub number: u64,
     pub body: Bytes,
 }
 
 const HEADER: usize = 17;
-/// Room that is made for a body before any of it has arrived, at most.
+/// The most that is allocated for a body before any of it has arrived.
 const FIRST_BYTES: usize = 64 * 1024;
 
 impl Frame {
@@ -113,7 +113,7 @@ impl Frame {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if checksum(&header[8..], &body) != word(4) {
-            return Err(malformed("a frame was damaged on the way"));
+            return Err(malformed("a frame has a bad checksum"));
         }
         let kind = Kind::parse(header[8]).ok_or_else(|| malformed("a frame of unknown kind"))?;
         Ok(Some(Frame {
@@ -163,12 +163,12 @@ mod tests {
     }
 
     /// Gives the header of a frame as large as there may be and little more; notes the most that it was asked for.
-    struct Stingy {
+    struct ShortReader {
         left: Vec<u8>,
         asked: usize,
     }
 
-    impl AsyncRead for Stingy {
+    impl AsyncRead for ShortReader {
         fn poll_read(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -187,7 +187,7 @@ mod tests {
         let limit = crate::limits::PEER_FRAME_BYTES;
         let mut left = vec![0; HEADER + 100_000];
         left[..4].copy_from_slice(&u32::try_from(limit).unwrap().to_le_bytes());
-        let mut stream = Stingy { left, asked: 0 };
+        let mut stream = ShortReader { left, asked: 0 };
         let error = Frame::read(&mut stream, limit).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
         assert!(stream.asked <= 4 * FIRST_BYTES, "{} bytes", stream.asked);
@@ -203,7 +203,7 @@ mod tests {
         let mut left = Vec::new();
         frame.write_to(&mut left);
         left.extend_from_slice(b"the next");
-        let mut stream = Stingy { left, asked: 0 };
+        let mut stream = ShortReader { left, asked: 0 };
         let read = Frame::read(&mut stream, 2_000_000).await.unwrap();
         assert_eq!(read, Some(frame));
         assert_eq!(stream.left, b"the next");

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::frame::Kind;
-use super::greeting::{Hello, Me, Refusal, Roster};
+use super::handshake::{Hello, KnownMembers, LocalMember, Rejection};
 use super::net::PeerNetwork;
 use crate::Error;
 use crate::metrics::{Metrics, PeerMetrics};
@@ -27,16 +27,16 @@ pub enum PeerError {
     NoAddress,
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    #[error("the member refuses this one: {0}")]
-    Refused(#[from] Refusal),
+    #[error("the member rejected the connection: {0}")]
+    Refused(#[from] Rejection),
     /// The call may or may not have arrived.
     #[error("the connection broke")]
     Broken,
-    #[error("too many calls are under way")]
+    #[error("too many calls are in flight")]
     Busy,
-    #[error("no answer in time")]
+    #[error("timed out")]
     Timeout,
-    /// The member's own answer.
+    /// The member's own response.
     #[error("{0}")]
     Failed(Error),
 }
@@ -59,24 +59,24 @@ impl PeerError {
 
 /// The ways to all other members.
 pub struct Peers {
-    pub me: Me,
+    pub me: LocalMember,
     network: Arc<dyn PeerNetwork>,
     /// Where the connections' tasks run.
     runtime: tokio::runtime::Handle,
     silence: Duration,
     metrics: Metrics,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
-    roster: Mutex<Roster>,
+    roster: Mutex<KnownMembers>,
     /// This member is one and has no vote.
     learns: AtomicBool,
     /// Another member said that this one can never take part again.
-    excluded: watch::Sender<Option<Refusal>>,
+    excluded: watch::Sender<Option<Rejection>>,
 }
 
 impl Peers {
     /// `silence` is how long a member may say nothing before it is asked whether it still lives.
     pub fn new(
-        me: Me,
+        me: LocalMember,
         network: Arc<dyn PeerNetwork>,
         runtime: tokio::runtime::Handle,
         silence: Duration,
@@ -115,7 +115,7 @@ impl Peers {
         links.retain(|id, _| membership.get_node(id).is_some());
     }
 
-    pub fn roster(&self) -> Roster {
+    pub fn roster(&self) -> KnownMembers {
         self.roster.lock().clone()
     }
 
@@ -155,17 +155,17 @@ impl Peers {
         }
     }
 
-    /// Told why, once this member is known to be one no longer.
-    pub fn excluded(&self) -> watch::Receiver<Option<Refusal>> {
+    /// Receives the reason once this member is known to be excluded from the cluster.
+    pub fn excluded(&self) -> watch::Receiver<Option<Rejection>> {
         self.excluded.subscribe()
     }
 
-    pub fn exclude(&self, refusal: Refusal) {
-        self.excluded.send_replace(Some(refusal));
+    pub fn exclude(&self, rejection: Rejection) {
+        self.excluded.send_replace(Some(rejection));
     }
 }
 
-/// Asks whoever answers at `url`, as one who is no member.
+/// Calls whichever member listens at `url`, as a non-member.
 pub async fn introduce(
     network: &dyn PeerNetwork,
     url: &str,
@@ -180,7 +180,7 @@ pub async fn introduce(
         connection.start(kind, Bytes::new())?.await
     };
     match tokio::time::timeout(timeout, call).await {
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(_) => Err(PeerError::Timeout),
     }
 }
@@ -188,15 +188,15 @@ pub async fn introduce(
 /// The way to one member.
 pub struct Link {
     pub id: u64,
-    me: Me,
+    me: LocalMember,
     network: Arc<dyn PeerNetwork>,
     runtime: tokio::runtime::Handle,
     silence: Duration,
     metrics: Metrics,
     state: Mutex<State>,
-    /// The newest index that the member was told to wait for before it answers a reader.
+    /// The newest index that the member must wait for before it serves a read.
     pub asked: watch::Sender<u64>,
-    excluded: watch::Sender<Option<Refusal>>,
+    excluded: watch::Sender<Option<Rejection>>,
 }
 
 type Dialed = Result<Arc<Connection>, PeerError>;
@@ -207,7 +207,7 @@ struct State {
     incarnation: u64,
     open: Option<Arc<Connection>>,
     dialing: Option<Shared<BoxFuture<'static, Dialed>>>,
-    /// What was said of the last failure: each is told once.
+    /// The last failure that was logged: each is logged once.
     told: String,
 }
 
@@ -216,7 +216,7 @@ impl Link {
         let mut state = self.state.lock();
         if state.urls != urls {
             state.urls = urls.to_vec();
-            // Calls go to the new address from now on; those under way end where they went.
+            // Calls go to the new address from now on; those in progress end where they went.
             state.open = None;
             state.dialing = None;
         }
@@ -275,7 +275,7 @@ impl Link {
             result = match tokio::time::timeout(self.silence, connect).await {
                 Ok(Ok(connection)) => Ok(Arc::new(connection)),
                 Ok(Err(error)) => Err(error),
-                Err(_) => Err(PeerError::Unreachable("no answer in time".to_owned())),
+                Err(_) => Err(PeerError::Unreachable("timed out".to_owned())),
             };
             if result.is_ok() {
                 break;
@@ -299,26 +299,26 @@ impl Link {
             Err(error) => {
                 let error = error.to_string();
                 if state.told != error {
-                    tracing::warn!(member = format_args!("{:x}", self.id), ?urls, %error, "no connection");
+                    tracing::warn!(member = format_args!("{:x}", self.id), ?urls, %error, "failed to connect to a peer");
                     state.told = error;
                 }
             }
         }
         drop(state);
-        if let Err(PeerError::Refused(refusal)) = result
-            && refusal.is_final()
+        if let Err(PeerError::Refused(rejection)) = result
+            && rejection.is_final()
         {
-            self.excluded.send_replace(Some(refusal.clone()));
+            self.excluded.send_replace(Some(rejection.clone()));
         }
     }
 
-    /// The member took so long to answer a call that gives it next to nothing to do.
+    /// Records the round-trip time of a call that gives the member next to nothing to do.
     pub fn note_round_trip(&self, took: Duration) {
         let metrics = self.metrics.of_peer(self.id);
         metrics.round_trips.observe(took.as_secs_f64());
     }
 
-    /// Calls and waits for the answer.
+    /// Calls and waits for the response.
     pub async fn call(
         self: &Arc<Self>,
         kind: Kind,
@@ -327,7 +327,7 @@ impl Link {
     ) -> Result<Bytes, PeerError> {
         let call = async { self.connection().await?.start(kind, body)?.await };
         match tokio::time::timeout(timeout, call).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(PeerError::Timeout),
         }
     }

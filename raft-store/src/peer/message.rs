@@ -47,9 +47,9 @@ pub fn decode_append(raw: Bytes) -> Result<Append, DecodeError> {
     })
 }
 
-pub fn encode_append_answer(answer: &Appended) -> Bytes {
+pub fn encode_append_response(response: &Appended) -> Bytes {
     let mut out = Vec::new();
-    match answer {
+    match response {
         Appended::Success => out.push(0),
         Appended::PartialSuccess(id) => {
             out.push(1);
@@ -64,14 +64,14 @@ pub fn encode_append_answer(answer: &Appended) -> Bytes {
     out.into()
 }
 
-pub fn decode_append_answer(raw: Bytes) -> Result<Appended, DecodeError> {
+pub fn decode_append_response(raw: Bytes) -> Result<Appended, DecodeError> {
     let mut reader = Reader::new(raw);
     Ok(match reader.u8()? {
         0 => Appended::Success,
         1 => Appended::PartialSuccess(entry::read_optional_id(&mut reader)?),
         2 => Appended::Conflict,
         3 => Appended::HigherVote(read_vote(&mut reader)?),
-        _ => return Err(DecodeError("unknown answer to an append")),
+        _ => return Err(DecodeError("unknown append response")),
     })
 }
 
@@ -141,10 +141,10 @@ mod tests {
         for len in 0..bytes.len() {
             assert!(decode_append(bytes.slice(..len)).is_err(), "{len}");
         }
-        let answer = Appended::HigherVote(Vote::new(7, 8));
+        let response = Appended::HigherVote(Vote::new(7, 8));
         assert_eq!(
-            decode_append_answer(encode_append_answer(&answer)).unwrap(),
-            answer
+            decode_append_response(encode_append_response(&response)).unwrap(),
+            response
         );
         let (term, proposal) = decode_proposal(encode_proposal(12, &batch.clone().into())).unwrap();
         assert_eq!((term, proposal.into_batch()), (12, batch));

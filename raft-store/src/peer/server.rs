@@ -1,4 +1,4 @@
-//! The called side: listens, lets in whom the greeting fits, and answers each call when its answer is there.
+//! The server side: listens, accepts peers whose handshake is valid, and responds to each call when its result is ready.
 
 use std::io;
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use tokio::sync::mpsc;
 
 use super::connection::write_frames;
 use super::frame::{Frame, Kind};
-use super::greeting::{Hello, check};
+use super::handshake::{Hello, check};
 use super::link::Peers;
 use super::net::{PeerListener, PeerStream};
 use crate::metrics::PeerMetrics;
 use crate::{Error, limits};
 
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub type Answer = Result<Bytes, Error>;
+pub type Reply = Result<Bytes, Error>;
 
 /// What the calls do.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Answers a call of member `from` (0: someone who is none).
-    async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Answer;
+    /// Handles a call from member `from` (0: a non-member).
+    async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply;
 }
 
 /// Serves one listener until it fails.
@@ -45,13 +45,13 @@ pub async fn serve(
                     let (peers, service) = (peers.clone(), service.clone());
                     connections.spawn(async move {
                         if let Err(error) = converse(stream, &peers, &*service).await {
-                            tracing::debug!(%error, "a member's connection broke");
+                            tracing::debug!(%error, "a peer connection failed");
                         }
                     });
                 }
                 // Out of file handles, as a rule: wait until a connection ends, or a little.
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a member's connection");
+                    tracing::warn!(%error, "failed to accept a peer connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
@@ -64,31 +64,31 @@ async fn converse(
     peers: &Peers,
     service: &dyn Service,
 ) -> io::Result<()> {
-    let greeting = Frame::read(&mut stream, limits::PEER_GREETING_BYTES);
-    let greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting).await;
-    let Some(greeting) = greeting.map_err(|_| io::ErrorKind::TimedOut)?? else {
+    let handshake = Frame::read(&mut stream, limits::PEER_HELLO_BYTES);
+    let handshake = tokio::time::timeout(HELLO_TIMEOUT, handshake).await;
+    let Some(handshake) = handshake.map_err(|_| io::ErrorKind::TimedOut)?? else {
         return Ok(());
     };
-    let hello: Hello = serde_json::from_slice(&greeting.body)
+    let hello: Hello = serde_json::from_slice(&handshake.body)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let verdict = check(peers.me, &peers.roster(), &hello);
-    let answer = Frame {
-        kind: Kind::Answer,
+    let response = Frame {
+        kind: Kind::Reply,
         number: 0,
         body: serde_json::to_vec(&verdict).expect("it is JSON").into(),
     };
     let mut bytes = Vec::new();
-    answer.write_to(&mut bytes);
+    response.write_to(&mut bytes);
     stream.write_all(&bytes).await?;
     stream.flush().await?;
-    if let Err(refusal) = verdict {
-        tracing::warn!(from = format_args!("{:x}", hello.from), %refusal, "refused a member's connection");
+    if let Err(rejection) = verdict {
+        tracing::warn!(from = format_args!("{:x}", hello.from), %rejection, "rejected a peer connection");
         return stream.shutdown().await;
     }
-    answer_calls(stream, &hello, service, peers.metrics_of(&hello)).await
+    serve_calls(stream, &hello, service, peers.metrics_of(&hello)).await
 }
 
-async fn answer_calls(
+async fn serve_calls(
     stream: Box<dyn PeerStream>,
     hello: &Hello,
     service: &dyn Service,
@@ -100,7 +100,7 @@ async fn answer_calls(
     let mut writing = std::pin::pin!(write_frames(write, frames, &metrics.sent));
     let mut calls = FuturesUnordered::new();
     let limit = match hello.is_stranger() {
-        true => limits::PEER_GREETING_BYTES,
+        true => limits::PEER_HELLO_BYTES,
         false => limits::PEER_FRAME_BYTES,
     };
     let mut next = Box::pin(read_one(&mut read, limit));
@@ -108,9 +108,9 @@ async fn answer_calls(
         tokio::select! {
             biased;
             written = &mut writing => return written,
-            Some(answer) = calls.next() => {
-                // A member that takes in no answers gets no more.
-                out.try_send(answer).map_err(|_| io::ErrorKind::TimedOut)?;
+            Some(response) = calls.next() => {
+                // A member that takes in no responses gets no more.
+                out.try_send(response).map_err(|_| io::ErrorKind::TimedOut)?;
             }
             (reader, frame) = &mut next, if calls.len() < limits::PEER_CALLS / 2 => {
                 next.set(read_one(reader, limit));
@@ -118,7 +118,7 @@ async fn answer_calls(
                     None => return Ok(()),
                     Some(frame) => {
                         metrics.received.inc_by(frame.wire_bytes());
-                        calls.push(answer(hello, frame, service));
+                        calls.push(respond(hello, frame, service));
                     }
                 }
             }
@@ -134,14 +134,14 @@ async fn read_one(reader: &mut Reader, limit: usize) -> (&mut Reader, io::Result
     (reader, frame)
 }
 
-async fn answer(hello: &Hello, frame: Frame, service: &dyn Service) -> Frame {
-    let answer = match frame.kind {
+async fn respond(hello: &Hello, frame: Frame, service: &dyn Service) -> Frame {
+    let response = match frame.kind {
         Kind::Ping => Ok(Bytes::new()),
         kind if hello.is_stranger() && kind != Kind::Members => Err(Error::ClusterIdMismatch),
         kind => service.call(hello.from, kind, frame.body).await,
     };
-    let (kind, body) = match answer {
-        Ok(body) => (Kind::Answer, body),
+    let (kind, body) = match response {
+        Ok(body) => (Kind::Reply, body),
         Err(error) => (
             Kind::Failure,
             serde_json::to_vec(&error).expect("an error is JSON").into(),

@@ -1,4 +1,4 @@
-//! Members over TCP, plain or with TLS. Certificates are read anew for every connection, so that they can be renewed
+//! Members over TCP, plain or with TLS. Certificates are read again for every connection, so that they can be renewed
 //! without a restart.
 
 use std::io;
@@ -195,8 +195,8 @@ impl PeerListener for Accepting {
                     tokio::spawn(async move {
                         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&tls, stream)).await {
                             Ok(Ok(stream)) => drop(done.send(stream).await),
-                            Ok(Err(error)) => tracing::warn!(%error, "a member's TLS handshake failed"),
-                            Err(_) => tracing::warn!("a member's TLS handshake took too long"),
+                            Ok(Err(error)) => tracing::warn!(%error, "a peer's TLS handshake failed"),
+                            Err(_) => tracing::warn!("a peer's TLS handshake timed out"),
                         }
                     });
                 }

@@ -15,12 +15,12 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::commit_notice::Notices;
 use super::types::{LogId, TypeConfig};
 use crate::limits;
-use crate::peer::{Connection, Kind, Link, PeerError, decode_append_answer, encode_append};
+use crate::peer::{Connection, Kind, Link, PeerError, decode_append_response, encode_append};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Appended = Result<StreamAppendResult<TypeConfig>, PeerError>;
 
-/// Appends under way on one connection.
+/// Appends in progress on one connection.
 pub struct Appends<S> {
     link: Arc<Link>,
     /// Made for the first request: openraft waits before that one if the last attempt failed.
@@ -30,7 +30,7 @@ pub struct Appends<S> {
     more: bool,
     under_way: FuturesOrdered<BoxFuture<'static, Appended>>,
     notices: Notices,
-    /// A notice that nobody waits for. Whatever is sent next says the same and more, and its answer stands for both.
+    /// A notice that nobody waits for. Whatever is sent next says the same and more, and its response stands for both.
     held: Option<Request>,
     /// When it is sent at the latest.
     held_until: Pin<Box<Sleep>>,
@@ -53,19 +53,19 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
     }
 
-    /// Sends the input; ends with the first answer that is no success.
-    pub fn answers(self) -> impl Stream<Item = Appended> {
+    /// Sends the input; ends with the first response that is no success.
+    pub fn responses(self) -> impl Stream<Item = Appended> {
         stream::unfold(Some(self), |appends| async { appends?.next().await })
     }
 
-    /// The next answer, and itself unless that was the last.
+    /// The next response, and itself unless that was the last.
     async fn next(mut self) -> Option<(Appended, Option<Self>)> {
         loop {
             let request = tokio::select! {
                 biased;
-                Some(answer) = self.under_way.next() => {
-                    let goes_on = matches!(answer, Ok(Ok(_)));
-                    return Some((answer, goes_on.then_some(self)));
+                Some(response) = self.under_way.next() => {
+                    let goes_on = matches!(response, Ok(Ok(_)));
+                    return Some((response, goes_on.then_some(self)));
                 }
                 next = self.input.next(), if self.more && self.under_way.len() < limits::PEER_APPENDS => match next {
                     Some(request) => self.unless_it_can_wait(request),
@@ -105,7 +105,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
     async fn start(&mut self, request: &Request) -> Result<(), PeerError> {
         self.notices
             .sent(self.link.id, &request.entries, request.leader_commit);
-        // A heartbeat, or word of what is committed: nothing is written for it.
+        // A heartbeat, or a commit notice: nothing is written for it.
         let heartbeat = request.entries.is_empty();
         if heartbeat {
             // Whoever waits for what is committed is answered first: the others can wait that long, and would take the
@@ -124,24 +124,24 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             .or(previous);
         let call = connection.start(Kind::Append, encode_append(request));
         let heartbeat = heartbeat.then(|| (self.link.clone(), Instant::now()));
-        let answer = async move {
-            let answer = call?.await?;
+        let response = async move {
+            let response = call?.await?;
             if let Some((link, begun)) = heartbeat {
                 link.note_round_trip(begun.elapsed());
             }
-            appended(answer, previous, last)
+            appended(response, previous, last)
         };
-        self.under_way.push_back(answer.boxed());
+        self.under_way.push_back(response.boxed());
         Ok(())
     }
 }
 
-fn appended(answer: Bytes, previous: Option<LogId>, last: Option<LogId>) -> Appended {
-    let answer = decode_append_answer(answer)
-        .map_err(|error| PeerError::Unreachable(format!("malformed answer: {error}")))?;
+fn appended(response: Bytes, previous: Option<LogId>, last: Option<LogId>) -> Appended {
+    let response = decode_append_response(response)
+        .map_err(|error| PeerError::Unreachable(format!("malformed response: {error}")))?;
     // Without a previous entry there is nothing to conflict with.
-    if answer.is_conflict() && previous.is_none() {
+    if response.is_conflict() && previous.is_none() {
         return Err(PeerError::Broken);
     }
-    Ok(answer.into_stream_result(previous, last))
+    Ok(response.into_stream_result(previous, last))
 }

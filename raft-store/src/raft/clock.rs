@@ -23,7 +23,7 @@ const LATE_HEARTBEATS: u32 = 3;
 
 /// What a member has to do with time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Duty {
+enum ClockMode {
     /// To lead nobody else: nothing happens by itself.
     Alone,
     /// To send heartbeats.
@@ -34,23 +34,23 @@ enum Duty {
     Seek,
 }
 
-impl Duty {
+impl ClockMode {
     fn of(metrics: &ServerMetrics, heard: Instant, heartbeat: Duration) -> Self {
         let listens_until = heard + LATE_HEARTBEATS * heartbeat;
         if metrics.state == ServerState::Leader {
             match metrics.membership_config.membership().nodes().count() {
-                1 => Duty::Alone,
-                _ => Duty::Lead,
+                1 => ClockMode::Alone,
+                _ => ClockMode::Lead,
             }
         } else if metrics.current_leader.is_some() && listens_until > Instant::now() {
-            Duty::Listen(listens_until)
+            ClockMode::Listen(listens_until)
         } else {
-            Duty::Seek
+            ClockMode::Seek
         }
     }
 }
 
-/// Starts and stops Raft's clock, and sends heartbeats while this member leads others. `heard` tells when the leader was heard
+/// Starts and stops Raft's clock, and sends heartbeats while this member leads others. `heard` reports when the leader was heard
 /// of. Ends with Raft.
 pub async fn keep_time(raft: &Raft, mut heard: watch::Receiver<Instant>, heartbeat: Duration) {
     let mut metrics = raft.server_metrics();
@@ -60,26 +60,26 @@ pub async fn keep_time(raft: &Raft, mut heard: watch::Receiver<Instant>, heartbe
     loop {
         let duty = {
             let heard = *heard.borrow_and_update();
-            Duty::of(&metrics.borrow_watched(), heard, heartbeat)
+            ClockMode::of(&metrics.borrow_watched(), heard, heartbeat)
         };
-        if ticks != (duty == Duty::Seek) {
+        if ticks != (duty == ClockMode::Seek) {
             ticks = !ticks;
             raft.runtime_config().tick(ticks);
         }
         let silent = match duty {
-            Duty::Listen(until) => Some(until),
+            ClockMode::Listen(until) => Some(until),
             _ => None,
         };
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            _ = beats.tick(), if duty == Duty::Lead => {
+            _ = beats.tick(), if duty == ClockMode::Lead => {
                 if raft.trigger().heartbeat().await.is_err() {
                     return;
                 }
             }
             () = sleep_until(silent.unwrap_or_else(Instant::now)), if silent.is_some() => {}
             // A member that listens to nobody hears of none.
-            Ok(()) = heard.changed(), if duty == Duty::Seek => {}
+            Ok(()) = heard.changed(), if duty == ClockMode::Seek => {}
         }
     }
 }

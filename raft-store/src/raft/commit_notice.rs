@@ -1,4 +1,4 @@
-//! Whether a follower must be told at once that entries are committed, or with the next ones.
+//! Whether a follower must be notified at once that entries are committed, or with the next ones.
 //!
 //! Of a follower's clients somebody waits if the entry carries what they wrote, or if they asked for everything that is
 //! committed. Otherwise the notice can wait a little: mostly more entries follow, and carry it along. A message less is a
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::types::{Entry, LogId, Payload};
 
-/// What one follower was told, and what it waits for.
+/// What one follower was notified, and what it waits for.
 #[derive(Debug, Default)]
 pub struct Notices {
     /// Index up to which it knows that entries are committed. None at first: it may wait for anything.

@@ -1,7 +1,9 @@
 //! Changes of the cluster's members: what may be changed when, as etcd has it. Pure: facts in, a change for Raft out.
 //!
-//! A member that is added as a voter first follows as a learner; the leader promotes it once it has caught up. So an
+//! A member that is added as a voter starts as a learner; the leader promotes it once it has caught up. So an
 //! added member that never starts costs no quorum.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/membership`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,7 @@ pub enum Change {
     Promote {
         id: u64,
     },
-    /// A member that has started tells what others do not know of it.
+    /// A member that has started publishes its attributes.
     Publish {
         id: u64,
         name: String,
@@ -55,7 +57,7 @@ pub struct Facts {
 
 pub type Step = ChangeMembers<u64, MemberInfo>;
 
-/// The members as clients are told of them, in order of their ids.
+/// The members as clients are notified of them, in order of their ids.
 pub fn list(membership: &Membership) -> Vec<Member> {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let member = |(id, info): (&u64, &MemberInfo)| Member {
@@ -180,7 +182,7 @@ impl View<'_> {
 
     fn add(&self, id: u64, peer_urls: &[String], is_learner: bool) -> Result<Option<Step>, Error> {
         match self.membership.get_node(&id) {
-            // Asked for twice, since the first answer was lost.
+            // Asked for twice, since the first response was lost.
             Some(info) if info.peer_urls == peer_urls => return Ok(None),
             Some(_) => return Err(Error::MemberExists),
             None => {}
@@ -388,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_tells_that_it_has_moved() {
+    fn a_member_publishes_its_new_address() {
         let publish = |port: u16| Change::Publish {
             id: 2,
             name: "m2".to_owned(),

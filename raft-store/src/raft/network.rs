@@ -25,7 +25,7 @@ use super::snapshot::{RaftSnapshot, StateSnapshot};
 use super::transfer;
 use super::types::{MemberInfo, TypeConfig, Vote};
 use crate::Error;
-use crate::peer::{Kind, Link, PeerError, Peers, Refusal, decode_append_answer, encode_append};
+use crate::peer::{Kind, Link, PeerError, Peers, Rejection, decode_append_response, encode_append};
 
 type C = TypeConfig;
 type Rpc<T> = Result<T, RPCError<C>>;
@@ -58,12 +58,12 @@ impl RaftNetworkFactory<C> for Network {
 
 /// Who calls whom.
 #[derive(Clone, Copy)]
-struct Ends {
+struct CallerAndTarget {
     from: u64,
     to: u64,
 }
 
-impl Ends {
+impl CallerAndTarget {
     fn error(self, error: &PeerError, timeout: Duration) -> RPCError<C> {
         match error {
             PeerError::Timeout => Timeout {
@@ -82,8 +82,8 @@ impl Ends {
 }
 
 impl Peer {
-    fn ends(&self) -> Ends {
-        Ends {
+    fn ends(&self) -> CallerAndTarget {
+        CallerAndTarget {
             from: self.peers.me.member,
             to: self.link.id,
         }
@@ -97,13 +97,14 @@ impl Peer {
     ) -> Rpc<A> {
         let body = serde_json::to_vec(request).expect("a request is JSON");
         let timeout = option.hard_ttl();
-        let answer = self.link.call(kind, body.into(), timeout).await;
-        if let Err(PeerError::Failed(Error::MemberRemoved)) = &answer {
-            self.peers.exclude(Refusal::Removed);
+        let response = self.link.call(kind, body.into(), timeout).await;
+        if let Err(PeerError::Failed(Error::MemberRemoved)) = &response {
+            self.peers.exclude(Rejection::Removed);
         }
-        let answer = answer.map_err(|error| self.ends().error(&error, timeout))?;
-        serde_json::from_slice(&answer)
-            .map_err(|error| NetworkError::from_string(format!("malformed answer: {error}")).into())
+        let response = response.map_err(|error| self.ends().error(&error, timeout))?;
+        serde_json::from_slice(&response).map_err(|error| {
+            NetworkError::from_string(format!("malformed response: {error}")).into()
+        })
     }
 }
 
@@ -116,9 +117,9 @@ impl RaftNetworkV2<C> for Peer {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<C>> {
         let (body, timeout) = (encode_append(&request), option.hard_ttl());
-        let answer = self.link.call(Kind::Append, body, timeout).await;
-        let answer = answer.map_err(|error| self.ends().error(&error, timeout))?;
-        decode_append_answer(answer).map_err(|error| NetworkError::from_string(error).into())
+        let response = self.link.call(Kind::Append, body, timeout).await;
+        let response = response.map_err(|error| self.ends().error(&error, timeout))?;
+        decode_append_response(response).map_err(|error| NetworkError::from_string(error).into())
     }
 
     fn stream_append<'s, S>(
@@ -131,10 +132,10 @@ impl RaftNetworkV2<C> for Peer {
     {
         let (ends, timeout) = (self.ends(), option.hard_ttl());
         async move {
-            let answers = Appends::new(self.link.clone(), input).answers();
-            let answers =
-                answers.map(move |answer| answer.map_err(|error| ends.error(&error, timeout)));
-            Ok(answers.boxed())
+            let responses = Appends::new(self.link.clone(), input).responses();
+            let responses = responses
+                .map(move |response| response.map_err(|error| ends.error(&error, timeout)));
+            Ok(responses.boxed())
         }
         .boxed()
     }
@@ -164,7 +165,7 @@ impl RaftNetworkV2<C> for Peer {
         };
         tokio::select! {
             sent = transfer::send(&self.link, vote, source) => sent.map_err(|error| {
-                tracing::warn!(member = format_args!("{:x}", self.link.id), %error, "sending the state failed");
+                tracing::warn!(member = format_args!("{:x}", self.link.id), %error, "failed to send a snapshot to a peer");
                 self.ends().error(&error, option.hard_ttl()).into()
             }),
             closed = cancel => Err(closed.into()),

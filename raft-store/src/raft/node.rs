@@ -17,25 +17,25 @@ use tokio::task::JoinSet;
 
 use super::candidacy::Candidacy;
 use super::clock::keep_time;
-use super::follow::{Followed, follow_leadership, follow_members};
+use super::maintenance::{checkpoint, publish, take_care};
 use super::network::Network;
+use super::observe::{ApplyWatches, watch_leadership, watch_members};
 use super::reconfigure::Reconfigure;
 use super::service::{Accepted, PeerService};
 use super::state_machine::StateMachine;
 use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
-use super::upkeep::{checkpoint, publish, take_care};
 use crate::config::{Config, OpenError};
 use crate::disk::Disk;
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
-use crate::peer::{Me, PeerListener, PeerNetwork, Peers, Service, serve};
+use crate::peer::{LocalMember, PeerListener, PeerNetwork, Peers, Service, serve};
 use crate::store::driver::Driver;
 use crate::store::leader_leases::LeaderLeases;
 use crate::store::lessor::Lessor;
 use crate::store::proposals::Proposals;
 use crate::store::read_index::{ReadIndex, Rounds, Waiter};
-use crate::threads::Beside;
+use crate::threads::Background;
 use crate::{Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -43,7 +43,7 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 /// Everything a member is made of.
 pub struct Parts {
     pub config: Config,
-    pub me: Me,
+    pub me: LocalMember,
     /// The members of a cluster that begins, if this is one of its founders.
     pub founders: Option<BTreeMap<u64, MemberInfo>>,
     pub network: Arc<dyn PeerNetwork>,
@@ -58,7 +58,7 @@ pub struct Parts {
     pub leases: Arc<LeaderLeases>,
     pub reads: ReadIndex,
     pub waiters: mpsc::Receiver<Waiter>,
-    pub followed: Followed,
+    pub followed: ApplyWatches,
     pub leadership: watch::Sender<Leadership>,
     pub leads: Arc<AtomicBool>,
     pub sole_voter: Arc<AtomicBool>,
@@ -78,7 +78,7 @@ pub struct Node {
     /// Why the member ended by itself.
     pub ended: watch::Receiver<Option<String>>,
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    thread: Mutex<Option<Beside>>,
+    thread: Mutex<Option<Background>>,
 }
 
 /// What is known once the member runs.
@@ -109,13 +109,13 @@ impl Node {
         let (started, running) = oneshot::channel();
         let (ending, ended) = watch::channel(None);
         let (publishing, published) = watch::channel(false);
-        let thread = Beside::start("raft", move || async move {
+        let thread = Background::start("raft", move || async move {
             ending.send_replace(run(parts, started, stopped, publishing).await);
         });
         let thread = thread.map_err(|error| OpenError::Raft(error.to_string()))?;
         let running = running
             .await
-            .map_err(|_| OpenError::Raft("its thread has ended".to_owned()))??;
+            .map_err(|_| OpenError::Raft("the Raft thread has exited".to_owned()))??;
         Ok(Self {
             raft: running.raft,
             peers: running.peers,
@@ -135,7 +135,7 @@ impl Node {
         if let Some(thread) = thread
             && !thread.ended().await
         {
-            tracing::error!("the Raft thread ended by a panic");
+            tracing::error!("the Raft thread panicked");
         }
     }
 
@@ -174,20 +174,20 @@ async fn run(
     }
     let why = tokio::select! {
         _ = stopped => None,
-        refusal = excluded.wait_for(Option::is_some) => {
-            refusal.ok().and_then(|refusal| refusal.as_ref().map(ToString::to_string))
+        rejection = excluded.wait_for(Option::is_some) => {
+            rejection.ok().and_then(|rejection| rejection.as_ref().map(ToString::to_string))
         }
         // Whichever ends first.
-        _ = work.join_next() => Some("Raft has ended".to_owned()),
+        _ = work.join_next() => Some("Raft has stopped".to_owned()),
     };
     if let Some(why) = &why {
-        tracing::error!(%why, "this member ends");
+        tracing::error!(%why, "this store member is stopping");
     }
     leads.store(false, Ordering::SeqCst);
     proposals.close();
     work.shutdown().await;
     if let Err(error) = raft.shutdown().await {
-        tracing::error!(%error, "Raft did not end cleanly");
+        tracing::error!(%error, "Raft did not shut down cleanly");
     }
     why
 }
@@ -253,11 +253,11 @@ async fn start(
         tokio::select! {
             () = lessor.run(leadership.clone(), proposals) => {}
             () = checkpoint(&raft, &due, &*kept) => {}
-            () = follow_members(&raft, &peers, followed.removed.clone()) => {}
+            () = watch_members(&raft, &peers, followed.removed.clone()) => {}
             () = publish(&raft, &peers, &reconfigure, &config, leadership.clone(), published) => {}
             () = take_care(&raft, &reconfigure, config.heartbeat) => {}
             () = keep_time(&raft, hearing.clone(), config.heartbeat) => {}
-            () = follow_leadership(&raft, &mut followed.term, hearing, &sender, &leads, config.quorum_silence()) => {}
+            () = watch_leadership(&raft, &mut followed.term, hearing, &sender, &leads, config.quorum_silence()) => {}
         }
     };
     // Tasks, those that every write wakes apart: to wake the thread's outermost future costs a system call.
@@ -346,7 +346,7 @@ async fn start_raft(
     raft.map_err(|error| failed(error.to_string()))
 }
 
-/// A founder begins its cluster; the only voter of an old one need not wait for an election timeout.
+/// An initial member bootstraps its cluster; the only voter of an old one need not wait for an election timeout.
 async fn take_lead(
     raft: &Raft,
     member: u64,
@@ -365,7 +365,7 @@ async fn take_lead(
         };
         sole_voter.store(members.len() == 1, Ordering::SeqCst);
         let founded = raft.initialize(members).await;
-        // The other founders may have begun, and told this member, in the same moment.
+        // The other initial members may have bootstrapped, and contacted this member, at the same moment.
         return match founded {
             Err(error) if !raft.is_initialized().await.unwrap_or(false) => {
                 Err(failed(error.to_string()))

@@ -134,7 +134,7 @@ impl Reconfigure {
     }
 }
 
-/// Waits until Raft's metrics show the members that are committed now. Raft applies and answers first, and reports afterwards.
+/// Waits until Raft's metrics show the members that are committed now. Raft applies and responds first, and reports afterwards.
 pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     let committed = raft.with_raft_state(|state| *state.membership_state.committed().log_id());
     let committed = committed.await.map_err(|_| Error::Stopped)?;
@@ -151,7 +151,7 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     Ok(())
 }
 
-/// The voter that lacks least, of those heard of lately.
+/// The most up-to-date voter among those heard from recently.
 pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
     let able = |id: &u64| *id != facts.leader && facts.active.contains(id);
     membership
@@ -176,12 +176,12 @@ pub async fn ask_leader(
         return reconfigure.change(raft, change).await;
     }
     let body = serde_json::to_vec(change).expect("a change is JSON");
-    let answer = peers
+    let response = peers
         .link(leader)
         .call(Kind::ChangeMembers, body.into(), timeout)
         .await;
-    match answer {
-        Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Error::NoLeader),
+    match response {
+        Ok(response) => serde_json::from_slice(&response).map_err(|_| Error::NoLeader),
         Err(PeerError::Failed(error)) => Err(error),
         Err(_) => Err(Error::NoLeader),
     }

@@ -24,7 +24,7 @@ use crate::command::Origin;
 use crate::disk::Disk;
 use crate::mvcc::hash;
 use crate::peer::{
-    Answer, Kind, Peers, Service, decode_append, decode_proposal, encode_append_answer,
+    Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response,
 };
 use crate::raise::raise;
 use crate::store::leader_leases::{LeaderLeases, encode_time_to_live};
@@ -43,9 +43,9 @@ pub struct AboutLease {
     pub keys: bool,
 }
 
-/// What someone who wants to join is told.
+/// What someone who wants to join is notified.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Introduction {
+pub struct ClusterInfo {
     pub cluster: u64,
     pub members: Vec<(u64, MemberInfo)>,
     pub removed: Vec<u64>,
@@ -61,21 +61,21 @@ pub struct PeerService {
     pub candidacy: Arc<Candidacy>,
     pub incoming: Incoming,
     pub disk: Arc<Disk>,
-    /// Told when a leader was heard of.
+    /// Updated when a leader is heard from.
     pub heard: watch::Sender<Instant>,
 }
 
 #[async_trait]
 impl Service for PeerService {
-    async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Answer {
+    async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply {
         match kind {
             Kind::Append => self.append(body).await,
             Kind::Vote | Kind::PreVote if self.peers.is_removed(from) => Err(Error::MemberRemoved),
             Kind::Vote => json(&self.vote(parse(&body)?).await?),
             Kind::PreVote => json(&self.pre_vote(parse(&body)?).await?),
             Kind::TransferLeader => {
-                let answer = self.raft.handle_transfer_leader(parse(&body)?).await;
-                json(&answer.map_err(|_| Error::Stopped)?)
+                let response = self.raft.handle_transfer_leader(parse(&body)?).await;
+                json(&response.map_err(|_| Error::Stopped)?)
             }
             Kind::Propose => self.propose(body).await,
             Kind::ReadIndex => {
@@ -93,8 +93,8 @@ impl Service for PeerService {
             ),
             Kind::TimeToLive => {
                 let lease: AboutLease = parse(&body)?;
-                let answer = self.leases.time_to_live(lease.id, lease.keys).await?;
-                Ok(encode_time_to_live(&answer))
+                let response = self.leases.time_to_live(lease.id, lease.keys).await?;
+                Ok(encode_time_to_live(&response))
             }
             Kind::ChangeMembers => {
                 let change: Change = parse(&body)?;
@@ -119,7 +119,7 @@ impl Service for PeerService {
             // A failure to build the state from it would end the member.
             Kind::SnapshotEnd => match self
                 .disk
-                .has_room_for(2 * self.incoming.received_bytes().await)
+                .has_space_for(2 * self.incoming.received_bytes().await)
             {
                 true => self.incoming.end(&self.raft, body).await,
                 false => no_space(limits::DISK_LOOK_INTERVAL).await,
@@ -130,13 +130,13 @@ impl Service for PeerService {
 }
 
 /// Refuses a call after a pause, since the caller repeats it at once.
-async fn no_space(pause: Duration) -> Answer {
+async fn no_space(pause: Duration) -> Reply {
     tokio::time::sleep(pause).await;
     Err(Error::NoSpace)
 }
 
 impl PeerService {
-    async fn append(&self, body: Bytes) -> Answer {
+    async fn append(&self, body: Bytes) -> Reply {
         let request = decode_append(body).map_err(malformed)?;
         // One that was deposed is not the leader that is heard of.
         if request.vote >= self.raft.server_metrics().borrow_watched().vote {
@@ -146,27 +146,27 @@ impl PeerService {
         if self.disk.is_waiting() {
             return no_space(limits::HEARTBEAT).await;
         }
-        let answer = self.raft.append_entries(request).await;
-        answer
-            .map(|answer| encode_append_answer(&answer))
+        let response = self.raft.append_entries(request).await;
+        response
+            .map(|response| encode_append_response(&response))
             .map_err(|_| Error::Stopped)
     }
 
     async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
-        let answer = self.raft.vote(request).await.map_err(stopped)?;
-        if answer.vote_granted {
+        let response = self.raft.vote(request).await.map_err(stopped)?;
+        if response.vote_granted {
             self.candidacy.begin();
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
-        let mut answer = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
-        answer.vote_granted = answer.vote_granted && self.candidacy.support(&request);
-        Ok(answer)
+        let mut response = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
+        response.vote_granted = response.vote_granted && self.candidacy.support(&request);
+        Ok(response)
     }
 
-    async fn propose(&self, body: Bytes) -> Answer {
+    async fn propose(&self, body: Bytes) -> Reply {
         let (term, proposal) = decode_proposal(body).map_err(malformed)?;
         let origin = proposal.batch().origin;
         let verdict = if self.accepted.note(term, origin) {
@@ -181,11 +181,11 @@ impl PeerService {
         json(&verdict)
     }
 
-    fn introduce(&self) -> Introduction {
+    fn introduce(&self) -> ClusterInfo {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership().nodes();
-        Introduction {
+        ClusterInfo {
             cluster: self.peers.me.cluster,
             members: members.map(|(id, info)| (*id, info.clone())).collect(),
             removed: self.peers.roster().removed.into_iter().collect(),
@@ -239,8 +239,8 @@ pub async fn hash_kv(view: Arc<Applied>, revision: i64) -> Result<HashKvResponse
     Ok(hash.map_err(|_| Error::Stopped)??)
 }
 
-fn json(answer: &impl Serialize) -> Answer {
-    Ok(serde_json::to_vec(answer)
+fn json(response: &impl Serialize) -> Reply {
+    Ok(serde_json::to_vec(response)
         .expect("an answer is JSON")
         .into())
 }

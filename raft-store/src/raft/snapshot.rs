@@ -57,13 +57,13 @@ pub fn meta_of(header: &Header) -> SnapshotMeta {
 
 /// What of the state is durable, and what is being sent.
 #[derive(Debug, Default)]
-pub struct Kept {
+pub struct SnapshotState {
     pub durable: Option<SnapshotMeta>,
-    /// Kept until the next checkpoint, so that a transfer that broke off may go on.
+    /// Kept until the next checkpoint, so that a transfer that was interrupted may go on.
     pub sending: Option<Arc<Source>>,
 }
 
-impl Kept {
+impl SnapshotState {
     /// Whether a member that takes in a snapshot needs the log behind it: then nothing may be purged now.
     pub fn holds_log(&self) -> bool {
         self.sending.as_ref().is_some_and(|source| {
@@ -78,7 +78,7 @@ pub struct SnapshotBuilder {
     pub disk: Arc<Disk>,
     pub last_log_id: Option<super::LogId>,
     pub last_membership: StoredMembership,
-    pub kept: Arc<Mutex<Kept>>,
+    pub kept: Arc<Mutex<SnapshotState>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -96,7 +96,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let mut kept = self.kept.lock();
         // A state that was installed meanwhile is newer.
         if kept.durable.as_ref().map(|meta| meta.last_log_id) < Some(meta.last_log_id) {
-            *kept = Kept {
+            *kept = SnapshotState {
                 durable: Some(meta.clone()),
                 sending: None,
             };

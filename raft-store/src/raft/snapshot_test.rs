@@ -16,7 +16,7 @@ use crate::snapshot::{Receiver, SnapshotError};
 use crate::*;
 
 const CLUSTER: u64 = 7;
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
+const WATCH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 async fn open(dir: &Path) -> Store {
     let mut config = Config::new(dir);
@@ -88,7 +88,7 @@ async fn install(store: &Store, received: crate::snapshot::Received) -> std::io:
 async fn watched(watcher: &mut Watcher, until: i64) -> Vec<i64> {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| *last < until) {
-        let batch = tokio::time::timeout(PATIENCE, watcher.next()).await;
+        let batch = tokio::time::timeout(WATCH_TIMEOUT, watcher.next()).await;
         let batch = batch.expect("a batch comes").unwrap();
         seen.extend(batch.events.iter().map(|event| event.kv.mod_revision));
     }
@@ -191,7 +191,7 @@ async fn a_damaged_or_foreign_snapshot_is_named_and_changes_nothing() {
     let end = bytes.len() - 32;
     assert_eq!(
         check(&|b| b[end] ^= 1),
-        format!("offset {end}: the SHA-256 of the file is another")
+        format!("offset {end}: the file's SHA-256 does not match")
     );
     assert_eq!(
         check(&|b| b.push(0)),

@@ -1,4 +1,4 @@
-//! The state machine as openraft drives it: entries in; one write batch, one view, events and answers out.
+//! The state machine as openraft drives it: entries in; one write batch, one view, events and responses out.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,7 +11,9 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::snapshot::{Kept, RaftSnapshot, SnapshotBuilder, SnapshotMeta, StateSnapshot, meta_of};
+use super::snapshot::{
+    RaftSnapshot, SnapshotBuilder, SnapshotMeta, SnapshotState, StateSnapshot, meta_of,
+};
 use super::types::{LogId, Membership, Payload, StoredMembership, TypeConfig};
 use crate::Error;
 use crate::codec::{Reader, put_u64};
@@ -21,9 +23,9 @@ use crate::disk::{Disk, FOR_STATE, is_disk_full};
 use crate::engine::{Engine, Snapshot};
 use crate::fatal::end_process;
 use crate::metrics::Metrics;
-use crate::mvcc::Horizon;
+use crate::mvcc::RevisionBounds;
 use crate::mvcc::alarm::Alarms;
-use crate::mvcc::apply::{Answer, Effects, Mvcc};
+use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::{Rows, WithRows};
 use crate::snapshot::{self, Received, Source};
@@ -37,13 +39,13 @@ const REMOVED: &[u8] = b"raft-removed";
 
 /// What was applied, as readers see it: replaced as a whole after every batch.
 pub struct Applied {
-    pub horizon: Horizon,
+    pub horizon: RevisionBounds,
     pub log_id: Option<LogId>,
     pub alarms: Arc<Alarms>,
     pub snapshot: Snapshot,
 }
 
-/// Where apply tells of what it did.
+/// Where apply publishes its results.
 pub struct Outputs {
     pub view: Arc<ArcSwap<Applied>>,
     /// Those of the view that are known; held while the view is replaced.
@@ -51,15 +53,15 @@ pub struct Outputs {
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
-    /// Told of a write that finds it full.
+    /// Notified of a write that finds it full.
     pub disk: Arc<Disk>,
     /// Term of the newest applied entry.
     pub term: watch::Sender<u64>,
     /// Its index.
     pub index: watch::Sender<u64>,
-    /// Members that were removed for good.
+    /// Members that were removed permanently.
     pub removed: watch::Sender<BTreeSet<u64>>,
-    /// The floor, told when it moves.
+    /// The compaction floor, published when it moves.
     pub compacted: watch::Sender<i64>,
 }
 
@@ -69,9 +71,9 @@ pub struct StateMachine {
     writes: WriteSet,
     applied: Option<LogId>,
     membership: StoredMembership,
-    kept: Arc<Mutex<Kept>>,
+    kept: Arc<Mutex<SnapshotState>>,
     data_dir: Arc<DataDir>,
-    /// Something was applied since the start: the view tells what the state is.
+    /// Something was applied since the start: the view shows the current state.
     runs: bool,
     outputs: Outputs,
     metrics: Metrics,
@@ -102,7 +104,7 @@ impl StateMachine {
             writes: WriteSet::default(),
             applied,
             membership,
-            kept: Arc::new(Mutex::new(Kept {
+            kept: Arc::new(Mutex::new(SnapshotState {
                 durable,
                 sending: None,
             })),
@@ -118,7 +120,7 @@ impl StateMachine {
         log_id: LogId,
         payload: Payload,
         effects: &mut Effects,
-        answers: &mut Vec<(Batch, Vec<Result<Outcome, Error>>)>,
+        responses: &mut Vec<(Batch, Vec<Result<Outcome, Error>>)>,
     ) -> Result<(), EngineError> {
         match payload {
             Payload::Blank => {}
@@ -134,9 +136,9 @@ impl StateMachine {
                     base: &*self.engine,
                     rows: &self.outputs.rows,
                 };
-                let answer = match self.outputs.proposals.awaits(batch.origin) {
-                    true => Answer::Wanted,
-                    false => Answer::Unwanted,
+                let response = match self.outputs.proposals.awaits(batch.origin) {
+                    true => Respond::Wanted,
+                    false => Respond::Unwanted,
                 };
                 for command in std::mem::take(&mut batch.commands) {
                     let term = log_id.leader_id.term;
@@ -146,10 +148,10 @@ impl StateMachine {
                         effects,
                         term,
                         command,
-                        answer,
+                        response,
                     )?);
                 }
-                answers.push((batch, results));
+                responses.push((batch, results));
             }
         }
         self.applied = Some(log_id);
@@ -183,14 +185,14 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Tells everyone what was written: first the view, then events, then the answers.
+    /// Publishes what was written: first the view, then events, then the responses.
     fn publish(
         &mut self,
         applied: LogId,
         effects: Effects,
-        answers: Vec<(Batch, Vec<Result<Outcome, Error>>)>,
+        responses: Vec<(Batch, Vec<Result<Outcome, Error>>)>,
     ) {
-        let outcomes = answers.iter().flat_map(|(_, results)| results);
+        let outcomes = responses.iter().flat_map(|(_, results)| results);
         self.metrics.note_outcomes(outcomes);
         self.show(|rows, writes| rows.note(writes));
         self.writes.clear();
@@ -201,7 +203,7 @@ impl StateMachine {
         if effects.compacted {
             self.outputs.compacted.send_replace(horizon.compacted);
         }
-        for (batch, results) in answers {
+        for (batch, results) in responses {
             self.outputs.proposals.complete(batch.origin, results);
         }
         let term = applied.leader_id.term;
@@ -231,7 +233,7 @@ pub fn save_applied(writes: &mut WriteSet, applied: LogId, membership: &StoredMe
     save_membership(writes, membership);
 }
 
-/// The ids of members that were removed for good.
+/// The ids of members that were removed permanently.
 pub fn load_removed(view: &dyn Read) -> Result<BTreeSet<u64>, EngineError> {
     let Some(raw) = view.get(Family::Meta, REMOVED)? else {
         return Ok(BTreeSet::new());
@@ -277,20 +279,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let started = std::time::Instant::now();
         let mut effects = Effects::default();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut responders = Vec::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             responders.extend(responder);
-            self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut answers)
+            self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut responses)
                 .map_err(io::Error::other)?;
         }
         if let Some(applied) = self.applied {
             match self.commit(applied).await {
-                Ok(()) => self.publish(applied, effects, answers),
+                Ok(()) => self.publish(applied, effects, responses),
                 // The member stops while it waits for space.
                 Err(error) if is_disk_full(&error) => return Err(io::Error::other(error)),
-                // Some of it may have been written: only the log tells what the state should be.
+                // Some of it may have been written: only the log says what the state should be.
                 Err(error) => end_process("writing the state", &error),
             }
         }
@@ -305,7 +307,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         if !force && self.kept.lock().holds_log() {
-            tracing::debug!("a member takes in a snapshot: the log is not purged now");
+            tracing::debug!("postponing the log purge while a member receives a snapshot");
             return None;
         }
         Some(self.get_snapshot_builder().await)
@@ -360,7 +362,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl StateMachine {
-    /// Takes over a received state: built beside the present one, then put in its place by one renamed file. Readers
+    /// Installs a received snapshot: built beside the current state, then switched to by one renamed file. Readers
     /// and watchers keep the view that they have; the next one that they load is of the new state.
     async fn install(&mut self, meta: &SnapshotMeta, received: Received) -> Result<(), io::Error> {
         let to = self.data_dir.next_state()?;
@@ -372,7 +374,7 @@ impl StateMachine {
         let (applied, membership) = load_applied(&*engine).map_err(io::Error::other)?;
         if applied != meta.last_log_id {
             return Err(io::Error::other(
-                "the snapshot is of another log id than was said",
+                "the snapshot's log id differs from the announced one",
             ));
         }
         let mvcc = Mvcc::load(&*engine).map_err(io::Error::other)?;
@@ -380,9 +382,9 @@ impl StateMachine {
         tracing::info!(
             revision = mvcc.horizon.revision,
             index = applied.map(|id| id.index),
-            "took over the state of another member"
+            "installed a snapshot from the leader"
         );
-        *self.kept.lock() = Kept {
+        *self.kept.lock() = SnapshotState {
             durable: Some(meta.clone()),
             sending: None,
         };
@@ -392,7 +394,7 @@ impl StateMachine {
         self.applied = applied;
         self.membership = membership;
         std::mem::replace(&mut self.engine, engine).retire();
-        self.tell_of_new_state();
+        self.publish_new_state();
         Ok(())
     }
 
@@ -410,13 +412,13 @@ impl StateMachine {
         self.outputs.view.store(applied);
     }
 
-    fn tell_of_new_state(&mut self) {
+    fn publish_new_state(&mut self) {
         self.show(|rows, _| *rows = Rows::default());
         let horizon = self.mvcc.horizon;
         self.outputs.lessor.reset(&self.mvcc.leases);
         self.outputs.hub.jump(horizon);
         self.outputs.compacted.send_replace(horizon.compacted);
-        // Answers come from apply, and what the snapshot holds is not applied one by one.
+        // Responses come from apply, and what the snapshot holds is not applied one by one.
         self.outputs.proposals.outcome_unknown();
         if let Some(applied) = self.applied {
             self.outputs.proposals.passed(applied.leader_id.term);

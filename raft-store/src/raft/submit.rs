@@ -65,7 +65,7 @@ pub async fn submit_there(
 ) -> Verdict {
     let body = encode_proposal(term, proposal);
     match peers.link(leader).call(Kind::Propose, body, timeout).await {
-        Ok(answer) => serde_json::from_slice(&answer).unwrap_or(Verdict::Unknown),
+        Ok(response) => serde_json::from_slice(&response).unwrap_or(Verdict::Unknown),
         Err(error) if error.is_unsent() => Verdict::Refused,
         Err(_) => Verdict::Unknown,
     }

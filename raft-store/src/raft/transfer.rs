@@ -1,5 +1,5 @@
 //! Carrying a whole state to a member that lags too far behind: in chunks, over a connection of its own, going on
-//! where it broke off.
+//! where it was interrupted.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use super::snapshot::StateSnapshot;
 use super::state_machine::StateMachine;
 use super::types::{TypeConfig, Vote};
-use crate::peer::{Answer, Kind, Link, PeerError};
+use crate::peer::{Kind, Link, PeerError, Reply};
 use crate::snapshot::{Receiver, SnapshotError, Source};
 use crate::{Error, limits};
 
@@ -46,7 +46,7 @@ pub async fn send(
         member = format_args!("{:x}", link.id),
         index = source.header.index,
         offset,
-        "sending the whole state"
+        "sending a snapshot to a peer"
     );
     let mut blocks = source.stream(offset);
     let mut under_way = FuturesOrdered::new();
@@ -59,21 +59,22 @@ pub async fn send(
         offset += block.len() as u64;
         under_way.push_back(connection.start(Kind::SnapshotChunk, chunk.freeze())?);
         if under_way.len() >= limits::SNAPSHOT_BLOCKS_AHEAD
-            && let Some(answer) = timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await?
+            && let Some(response) =
+                timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await?
         {
-            answer?;
+            response?;
         }
     }
-    while let Some(answer) = under_way.next().await {
-        answer?;
+    while let Some(response) = under_way.next().await {
+        response?;
     }
     let end = End {
         id: source.id,
         vote,
     };
     let end = serde_json::to_vec(&end).expect("it is JSON").into();
-    let answer = timed(INSTALL_TIMEOUT, connection.start(Kind::SnapshotEnd, end)?).await?;
-    serde_json::from_slice(&answer).map_err(|_| PeerError::Broken)
+    let response = timed(INSTALL_TIMEOUT, connection.start(Kind::SnapshotEnd, end)?).await?;
+    serde_json::from_slice(&response).map_err(|_| PeerError::Broken)
 }
 
 async fn timed<T>(
@@ -102,8 +103,8 @@ impl Incoming {
         }
     }
 
-    /// Begins or resumes; answers at which offset.
-    pub async fn begin(&self, body: Bytes) -> Answer {
+    /// Begins or resumes; returns the offset.
+    pub async fn begin(&self, body: Bytes) -> Reply {
         let mut transfer = self.transfer.lock().await;
         let id = take_u64(&body, 0)?;
         if transfer.as_ref().is_none_or(|(current, _)| *current != id) {
@@ -127,11 +128,13 @@ impl Incoming {
     }
 
     /// Takes in a chunk.
-    pub async fn chunk(&self, body: Bytes) -> Answer {
+    pub async fn chunk(&self, body: Bytes) -> Reply {
         let mut transfer = self.transfer.lock().await;
         let (id, offset) = (take_u64(&body, 0)?, take_u64(&body, 8)?);
         let Some((current, mut receiver)) = transfer.take_if(|(current, _)| *current == id) else {
-            return Err(Error::Storage("no such snapshot is taken in".to_owned()));
+            return Err(Error::Storage(
+                "no such snapshot is being received".to_owned(),
+            ));
         };
         let chunk = body.slice(16..);
         let (receiver, written) = blocking(move || {
@@ -145,19 +148,21 @@ impl Incoming {
     }
 
     /// Checks what was taken in and makes it this member's state.
-    pub async fn end(&self, raft: &Raft, body: Bytes) -> Answer {
+    pub async fn end(&self, raft: &Raft, body: Bytes) -> Reply {
         let end: End = serde_json::from_slice(&body)
             .map_err(|error| Error::Storage(format!("malformed call: {error}")))?;
         let mut transfer = self.transfer.lock().await;
         let Some((_, receiver)) = transfer.take_if(|(current, _)| *current == end.id) else {
-            return Err(Error::Storage("no such snapshot is taken in".to_owned()));
+            return Err(Error::Storage(
+                "no such snapshot is being received".to_owned(),
+            ));
         };
         let cluster = self.cluster;
         let received = blocking(move || receiver.finish(cluster)).await?;
         let snapshot = StateSnapshot::received(received);
-        let answer = raft.install_full_snapshot(end.vote, snapshot).await;
-        let answer = answer.map_err(|_| Error::Stopped)?;
-        Ok(serde_json::to_vec(&answer).expect("it is JSON").into())
+        let response = raft.install_full_snapshot(end.vote, snapshot).await;
+        let response = response.map_err(|_| Error::Stopped)?;
+        Ok(serde_json::to_vec(&response).expect("it is JSON").into())
     }
 }
 

@@ -10,7 +10,7 @@ use crate::codec::DecodeError;
 use crate::command::Batch;
 
 openraft::declare_raft_types!(
-    /// One leader per term; entries carry command batches; answers travel beside Raft, from apply to the proposer.
+    /// One leader per term; entries carry command batches; responses travel beside Raft, from apply to the proposer.
     pub TypeConfig:
         D = Proposal,
         R = (),
@@ -43,8 +43,8 @@ pub struct MemberInfo {
     /// It was added as a voter: the leader promotes it once it has caught up.
     #[serde(default)]
     pub becomes_voter: bool,
-    /// Chosen when the member's data directory was made; 0 until the member has told it. Data that was wiped and
-    /// made anew has another.
+    /// Chosen when the member's data directory was created; 0 until the member has published it. Data that was wiped and
+    /// made again has another.
     #[serde(default)]
     pub incarnation: u64,
 }

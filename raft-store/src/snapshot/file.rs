@@ -187,7 +187,7 @@ impl Blocks {
             return Err(self.damaged(self.offset, "bytes after the end"));
         }
         if self.sum.clone().finalize()[..] != digest {
-            return Err(self.damaged(start, "the SHA-256 of the file is another"));
+            return Err(self.damaged(start, "the file's SHA-256 does not match"));
         }
         Ok(digest)
     }

@@ -173,7 +173,7 @@ fn decode_rows(payload: Bytes) -> Result<Block, DecodeError> {
     Ok(Block::Rows(family, rows))
 }
 
-/// A block as foreign bytes might have it: the first one is its kind, the checksum is right. Whether it was taken.
+/// A block as arbitrary bytes might have it: the first one is its kind, the checksum is right. Whether it was taken.
 pub fn decode_foreign_block(data: &Bytes) -> bool {
     let Some(kind) = data.first() else {
         return false;

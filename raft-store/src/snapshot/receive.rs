@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::SnapshotError;
 use super::file::{self, Summary};
 
-/// A transfer under way, kept in one file named by the transfer's id.
+/// A transfer in progress, kept in one file named by the transfer's id.
 #[derive(Debug)]
 pub struct Receiver {
     path: PathBuf,
@@ -59,7 +59,7 @@ impl Receiver {
             return Err(SnapshotError::Damaged {
                 path: self.path.clone(),
                 offset,
-                reason: format!("the chunk does not follow: {} is next", self.received),
+                reason: format!("unexpected chunk offset: expected {}", self.received),
             });
         }
         self.file
@@ -73,7 +73,7 @@ impl Receiver {
     }
 
     /// Ends the transfer: verifies every checksum and that the snapshot is of cluster `cluster_id`. A file that is
-    /// damaged is removed, so that the next transfer begins anew. Blocks while it reads.
+    /// damaged is removed, so that the next transfer begins again. Blocks while it reads.
     pub fn finish(self, cluster_id: u64) -> Result<Received, SnapshotError> {
         let checked = self.check(cluster_id);
         if checked.is_err() {

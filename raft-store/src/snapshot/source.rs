@@ -1,6 +1,6 @@
 //! Where a snapshot comes from: a pinned view of one moment, streamed block by block while the store goes on.
 //!
-//! The same source gives the same bytes each time, so that a stream that broke off goes on at an offset.
+//! The same source gives the same bytes each time, so that a stream that was interrupted goes on at an offset.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -159,7 +159,7 @@ type Block = Result<Bytes, EngineError>;
 
 fn send(to: &mpsc::Sender<Block>, block: Block) -> Result<(), ()> {
     match threads::simulated() {
-        // A thread that all share cannot wait; there is room for everything.
+        // A thread that all share cannot block; the channel has capacity for everything.
         true => to.try_send(block).map_err(drop),
         false => to.blocking_send(block).map_err(drop),
     }

@@ -1,4 +1,4 @@
-//! The alarm calls of the store's face, and what room a write has.
+//! The alarm calls of the store's public API, and the quota check of writes.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Store {
         self.inner.disk.share_reserve(duration);
     }
 
-    /// Turns an alarm on; answers with it, also if it was on.
+    /// Activates an alarm and returns it, also if it was active.
     pub async fn alarm_activate(
         &self,
         member_id: u64,
@@ -64,7 +64,7 @@ impl Store {
         self.set_alarm(Alarm { member_id, kind }, true).await
     }
 
-    /// Turns an alarm off; answers with it, or with none if it was not on.
+    /// Deactivates an alarm and returns it, or none if it was not active.
     pub async fn alarm_deactivate(
         &self,
         member_id: u64,
@@ -81,14 +81,14 @@ impl Store {
         };
         match self.inner.proposals.propose(command).await? {
             Outcome::Alarm(response) => Ok(response),
-            other => unreachable!("an alarm was answered by {other:?}"),
+            other => unreachable!("unexpected outcome of an alarm request: {other:?}"),
         }
     }
 
-    /// Refuses a write that has no room; over the quota it raises this member's alarm, as etcd does.
-    pub(super) async fn check_room(&self, command: &Command) -> Result<(), Error> {
+    /// Refuses a write for which there is no space; over the quota it raises this member's alarm, as etcd does.
+    pub(super) async fn check_space(&self, command: &Command) -> Result<(), Error> {
         if self.inner.view.load().alarms.check(command).is_err() {
-            // Apply would refuse it; the log of a member without room need not hold it. The alarm may be off since.
+            // Apply would refuse it; the log of a member without space need not hold it. The alarm may be off since.
             self.inner.read_index.wait().await?;
             self.inner.view.load().alarms.check(command)?;
         }
@@ -108,7 +108,7 @@ impl Store {
         };
         if self.inner.view.load().alarms.is_automatic(alarm) != Some(false) {
             tracing::warn!(
-                "the quota is used up: writes are refused; compact, raise the quota or delete keys, then disarm the alarm"
+                "the backend quota is exceeded: writes are refused; compact, raise the quota or delete keys, then disarm the alarm"
             );
             // The write is refused all the same.
             let _ = self.set_alarm(alarm, true).await;

@@ -1,6 +1,8 @@
 //! Compaction by time or by number of revisions, as etcd's `--auto-compaction-mode` has it. Only the leader compacts.
 //!
-//! What to compact is decided by a pure part that is told the time and the revision.
+//! What to compact is decided by a pure part that is given the time and the revision.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3compactor`.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

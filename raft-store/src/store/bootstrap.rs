@@ -1,7 +1,9 @@
-//! Who a member without data is: a founder of a cluster, or one that an existing cluster has added.
+//! The identity of a member without data: an initial member of a new cluster, or one that an existing cluster has added.
 //!
-//! A founder's id comes from its peer URLs and the cluster's token, the cluster's id from all founders' ids: each
-//! founder computes the same, and other flags make another cluster. Ids of members that are added later are random.
+//! An initial member's id comes from its peer URLs and the cluster's token, the cluster's id from all initial members' ids: each
+//! computes the same, and other flags make another cluster. Ids of members that are added later are random.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/bootstrap.go`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +15,10 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 
 use crate::peer::{Kind, PeerNetwork, introduce};
-use crate::raft::{Introduction, MemberInfo};
+use crate::raft::{ClusterInfo, MemberInfo};
 use crate::{Bootstrap, Config, OpenError};
 
-/// How long members that are to be asked may take to answer.
+/// How long members that are to be asked may take to respond.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a cluster that should exist is asked before its absence is an error.
 const ASK_ATTEMPTS: u32 = 6;
@@ -82,9 +84,9 @@ pub fn founders(config: &Config, id: u64, incarnation: u64) -> Option<BTreeMap<u
     }
 }
 
-type Named = [(String, String)];
+type InitialCluster = [(String, String)];
 
-fn sorted_urls(members: &Named, name: &str) -> Vec<String> {
+fn sorted_urls(members: &InitialCluster, name: &str) -> Vec<String> {
     let mut urls: Vec<String> = members
         .iter()
         .filter(|(other, _)| other == name)
@@ -94,8 +96,8 @@ fn sorted_urls(members: &Named, name: &str) -> Vec<String> {
     urls
 }
 
-/// Id of the cluster and of each founder by its name.
-fn founded(members: &Named, token: &str) -> (u64, BTreeMap<String, u64>) {
+/// Id of the cluster, and of each initial member by its name.
+fn founded(members: &InitialCluster, token: &str) -> (u64, BTreeMap<String, u64>) {
     let mut ids = BTreeMap::new();
     for (name, _) in members {
         let urls = sorted_urls(members, name);
@@ -121,7 +123,7 @@ fn hash<'a>(what: &str, parts: impl Iterator<Item = &'a [u8]>) -> u64 {
 }
 
 /// This member's name, if the flags agree with each other.
-fn own(config: &Config, members: &Named) -> Result<String, OpenError> {
+fn own(config: &Config, members: &InitialCluster) -> Result<String, OpenError> {
     let wrong = |reason: String| Err(OpenError::InitialCluster(reason));
     let listed = sorted_urls(members, &config.name);
     if listed.is_empty() {
@@ -137,36 +139,38 @@ fn own(config: &Config, members: &Named) -> Result<String, OpenError> {
     Ok(config.name.clone())
 }
 
-fn others(config: &Config, members: &Named) -> Vec<String> {
+fn others(config: &Config, members: &InitialCluster) -> Vec<String> {
     let others = members
         .iter()
         .filter(|(name, url)| *name != config.name && !config.peer_urls.contains(url));
     others.map(|(_, url)| url.clone()).collect()
 }
 
-async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<Introduction> {
+async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<ClusterInfo> {
     let asked: FuturesUnordered<_> = urls.iter().map(|url| ask(network, url)).collect();
-    let answers: Vec<Option<Introduction>> = asked.collect().await;
-    let known = answers.into_iter().flatten();
-    known.filter(|answer| !answer.members.is_empty()).collect()
+    let responses: Vec<Option<ClusterInfo>> = asked.collect().await;
+    let known = responses.into_iter().flatten();
+    known
+        .filter(|response| !response.members.is_empty())
+        .collect()
 }
 
-async fn ask(network: &Arc<dyn PeerNetwork>, url: &str) -> Option<Introduction> {
-    let answer = introduce(&**network, url, Kind::Members, ASK_TIMEOUT).await;
-    match answer {
-        Ok(answer) => serde_json::from_slice(&answer).ok(),
+async fn ask(network: &Arc<dyn PeerNetwork>, url: &str) -> Option<ClusterInfo> {
+    let response = introduce(&**network, url, Kind::Members, ASK_TIMEOUT).await;
+    match response {
+        Ok(response) => serde_json::from_slice(&response).ok(),
         Err(error) => {
-            tracing::debug!(%url, %error, "a member did not answer");
+            tracing::debug!(%url, %error, "a peer did not respond");
             None
         }
     }
 }
 
-fn check_unused(config: &Config, answer: &Introduction, id: u64) -> Result<(), OpenError> {
-    if answer.removed.contains(&id) {
+fn check_unused(config: &Config, response: &ClusterInfo, id: u64) -> Result<(), OpenError> {
+    if response.removed.contains(&id) {
         return Err(OpenError::Removed { id });
     }
-    let info = answer.members.iter().find(|(member, _)| *member == id);
+    let info = response.members.iter().find(|(member, _)| *member == id);
     match info {
         Some((_, info)) if info.incarnation != 0 => Err(OpenError::AlreadyBootstrapped {
             id,
@@ -180,7 +184,7 @@ fn check_unused(config: &Config, answer: &Introduction, id: u64) -> Result<(), O
 async fn joined(
     config: &Config,
     network: &Arc<dyn PeerNetwork>,
-    members: &Named,
+    members: &InitialCluster,
 ) -> Result<(u64, u64), OpenError> {
     let mut advertised = config.peer_urls.clone();
     advertised.sort();
@@ -189,7 +193,7 @@ async fn joined(
     let mut seen = Vec::new();
     for attempt in 0..ASK_ATTEMPTS {
         if attempt > 0 {
-            // The cluster may be electing, or not have told all its members of this one yet.
+            // The cluster may be electing, or not all of its members may know of this one yet.
             tokio::time::sleep(delay).await;
             delay *= 2;
         }

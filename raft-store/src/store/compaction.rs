@@ -1,4 +1,4 @@
-//! The background cleaner: follows the floor and removes what nobody can read any more, in small steps.
+//! Background compaction: watches the compaction floor and removes unreadable revisions in small steps.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::mvcc::compact::{self, Cleaned};
 use crate::mvcc::engine::{EngineError, WriteSet};
 use crate::raft::{Applied, load_applied};
 
-/// Cleans up behind the floor until the store stops; tells how far it came.
+/// Cleans up behind the floor until the store stops; publishes its progress.
 pub async fn clean(
     view: Arc<ArcSwap<Applied>>,
     mut floor: watch::Receiver<i64>,
@@ -41,7 +41,7 @@ pub async fn clean(
             Ok(Err(error)) => end_process("cleaning up after a compaction", &error),
             Err(error) if error.is_panic() => {
                 tracing::error!(
-                    "cleaning up after a compaction ended by a panic; the next one goes on with it"
+                    "the cleanup after a compaction panicked; the next compaction resumes it"
                 );
             }
             Err(_) => return,
@@ -64,11 +64,11 @@ fn clean_and_flush(
         renew(view)?;
     }
     // What can wait must not use up the reserve.
-    if !disk.has_room_for(FOR_STATE.bytes) {
+    if !disk.has_space_for(FOR_STATE.bytes) {
         return Ok(());
     }
     let engine = view.load().snapshot.engine().clone();
-    // Removed rows take up space until files are merged, which files full of removals cause. All of them are merged where space
+    // Removed rows occupy space until files are merged, which files full of removals cause. All of them are merged where space
     // is scarce.
     if removed {
         engine.flush()?;
@@ -79,7 +79,7 @@ fn clean_and_flush(
     Ok(())
 }
 
-/// Puts a view of the same state in the place of the present one, if that still is the newest.
+/// Replaces the current view by one of the same state, if that still is the newest.
 fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
     let old = view.load_full();
     let snapshot = Snapshot::take(old.snapshot.engine());

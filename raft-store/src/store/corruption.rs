@@ -1,5 +1,7 @@
 //! Whether the members hold the same: their hashes are compared, and a member that differs is named by the CORRUPT
 //! alarm, after which nothing is served until someone has looked.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/corrupt.go`.
 
 use std::time::Duration;
 
@@ -7,11 +9,11 @@ use crate::peer::Kind;
 use crate::*;
 
 /// What another member said of its hash.
-type Told = (u64, HashKvResponse);
+type PeerHash = (u64, HashKvResponse);
 
 /// The first member that certainly differs from the leader, whose hash is `mine` and whose state is at `now` since.
-fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[Told]) -> Option<u64> {
-    let differs = |(_, other): &&Told| {
+fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[PeerHash]) -> Option<u64> {
+    let differs = |(_, other): &&PeerHash| {
         let same_floor = other.compact_revision == mine.compact_revision;
         let ahead = other.revision > now.revision || other.compact_revision > now.compact_revision;
         ahead
@@ -21,7 +23,7 @@ fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[Told]) -> Opti
 }
 
 impl Store {
-    /// Compares this member with the others before it serves. Members that do not answer, or cannot say, are passed over.
+    /// Compares this member with the others before it serves. Members that do not respond, or cannot say, are passed over.
     ///
     /// # Errors
     /// One that holds another history at the same revision: this member or that one is damaged.
@@ -32,7 +34,7 @@ impl Store {
                 tracing::error!(
                     member = format_args!("{member:x}"),
                     revision = mine.hash_revision,
-                    "that member's data is not this member's: one of them is damaged"
+                    "a peer's hash differs from this member's: one of them is corrupt"
                 );
                 return Err(Error::Corrupt);
             }
@@ -58,13 +60,13 @@ impl Store {
                 continue;
             }
             match self.compare_members().await {
-                Ok(None) => tracing::debug!("the members hold the same"),
+                Ok(None) => tracing::debug!("corruption check passed"),
                 Ok(Some(member)) => tracing::error!(
                     member = format_args!("{member:x}"),
-                    "the members differ: the CORRUPT alarm is raised, nothing is served any more"
+                    "the members' hashes differ: raising the CORRUPT alarm; no requests are served"
                 ),
                 Err(Error::Stopped) => return,
-                Err(error) => tracing::warn!(%error, "the members could not be compared"),
+                Err(error) => tracing::warn!(%error, "corruption check could not be completed"),
             }
         }
     }
@@ -90,8 +92,8 @@ impl Store {
         Ok(found)
     }
 
-    /// The hashes of those who can tell theirs at `revision`.
-    async fn others_hashes(&self, revision: i64) -> Vec<Told> {
+    /// The hashes of the members that can compute theirs at `revision`.
+    async fn others_hashes(&self, revision: i64) -> Vec<PeerHash> {
         let peers = &self.inner.node.peers;
         let body = bytes::Bytes::copy_from_slice(&revision.to_le_bytes());
         let timeout = self.inner.config.request_timeout();
@@ -102,15 +104,15 @@ impl Store {
         let asked = others.map(|member| {
             let (link, body) = (peers.link(member.id), body.clone());
             async move {
-                let answer = link.call(Kind::HashKv, body, timeout).await;
-                let told = answer
+                let response = link.call(Kind::HashKv, body, timeout).await;
+                let told = response
                     .ok()
                     .and_then(|raw| serde_json::from_slice(&raw).ok());
                 told.map(|told| (link.id, told))
             }
         });
-        let answers = futures::future::join_all(asked).await;
-        answers.into_iter().flatten().collect()
+        let responses = futures::future::join_all(asked).await;
+        responses.into_iter().flatten().collect()
     }
 }
 

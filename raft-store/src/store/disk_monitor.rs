@@ -1,4 +1,4 @@
-//! Measures the disk every second, since the kernel tells nobody that it fills up. A member with a low disk tells the others,
+//! Measures the disk every second, since the kernel has no event for it filling up. A member with a low disk notifies the others,
 //! and gives leadership away; it blocks writes only if the others have no majority without it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub struct DiskMonitor {
 
 /// What is remembered while the disk is low.
 #[derive(Default)]
-struct Shortage {
+struct LowDisk {
     /// When each other voter last responded; until it has, when it was first asked.
     responded: BTreeMap<u64, Instant>,
     /// Those that did not take leadership.
@@ -58,49 +58,49 @@ impl DiskMonitor {
     async fn monitor(&self) {
         let mut ticks = interval(limits::DISK_LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut shortage = None;
+        let mut low_disk = None;
         loop {
             ticks.tick().await;
             if self.disk.measure() {
-                self.step_back(shortage.get_or_insert_default()).await;
+                self.step_back(low_disk.get_or_insert_default()).await;
             } else {
                 let notice = self.disk.set_blocks_writes(false);
-                if let Some(ended) = &mut shortage.take() {
-                    self.tell(notice, ended).await;
+                if let Some(ended) = &mut low_disk.take() {
+                    self.notify_peers(notice, ended).await;
                 }
             }
             self.clear_old_alarms().await;
         }
     }
 
-    async fn step_back(&self, shortage: &mut Shortage) {
+    async fn step_back(&self, low_disk: &mut LowDisk) {
         let own = self.peers.me.member;
         let voters: BTreeSet<u64> = self.raft.voter_ids().collect();
         // Raft has only just started.
         if voters.is_empty() {
             return;
         }
-        shortage.responded.retain(|id, _| voters.contains(id));
+        low_disk.responded.retain(|id, _| voters.contains(id));
         for id in voters.iter().filter(|id| **id != own) {
-            shortage.responded.entry(*id).or_insert_with(Instant::now);
+            low_disk.responded.entry(*id).or_insert_with(Instant::now);
         }
         let low = self.disk.members(|notice| notice.is_low);
         let has_space = |id: u64| {
-            let responded = shortage.responded.get(&id);
+            let responded = low_disk.responded.get(&id);
             responded.is_some_and(|at| at.elapsed() < limits::DISK_NOTICE_HOLDS)
                 && !low.contains(&id)
         };
         let notice = self
             .disk
             .set_blocks_writes(is_needed(own, &voters, has_space));
-        self.tell(notice, shortage).await;
-        self.hand_over(low, &mut shortage.tried).await;
+        self.notify_peers(notice, low_disk).await;
+        self.hand_over(low, &mut low_disk.tried).await;
     }
 
-    /// The notice travels with a call that version 0.2 answers without reading it: an unknown call would end the connection.
-    async fn tell(&self, notice: DiskNotice, shortage: &mut Shortage) {
+    /// The notice travels with a call that version 0.2 accepts without reading it: an unknown call would end the connection.
+    async fn notify_peers(&self, notice: DiskNotice, low_disk: &mut LowDisk) {
         let body = Bytes::from(serde_json::to_vec(&notice).expect("it is JSON"));
-        let calls = shortage.responded.iter_mut().map(|(id, responded)| {
+        let calls = low_disk.responded.iter_mut().map(|(id, responded)| {
             let (link, body) = (self.peers.link(*id), body.clone());
             async move {
                 let call = link.call(Kind::Members, body, limits::DISK_LOOK_INTERVAL);
@@ -112,7 +112,7 @@ impl DiskMonitor {
         join_all(calls).await;
     }
 
-    /// Versions before 0.3 raise an alarm for a low disk, which only its owner takes back. It goes once that member is upgraded,
+    /// Versions before 0.3 raise an alarm for a low disk, which only its owner clears. It goes once that member is upgraded,
     /// removed or down; if the member comes back as it was, it raises it again.
     async fn clear_old_alarms(&self) {
         let alarms = self.view.load().alarms.clone();
@@ -154,7 +154,7 @@ impl DiskMonitor {
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| now.leader.is_some() && !now.is_leader);
         if timeout(self.transfer_timeout, moved).await.is_err() {
-            tracing::warn!(to, "leadership was not taken over in time");
+            tracing::warn!(to, "leadership transfer timed out");
             tried.insert(other);
         }
     }
@@ -166,7 +166,7 @@ fn is_needed(own: u64, voters: &BTreeSet<u64>, has_space: impl Fn(u64) -> bool) 
     voters.contains(&own) && 2 * others.count() <= voters.len()
 }
 
-/// Who is to lead: the voter that lacks least, of those heard of lately and not known as unfit.
+/// The next leader: the most up-to-date voter among those heard from recently and not known to be unfit.
 fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -> Option<u64> {
     facts.active.retain(|id| !unfit.contains(id));
     best_successor(membership, &facts)
@@ -238,7 +238,7 @@ mod tests {
             assert_eq!(successor(&membership, facts, &unfit), expect);
         };
         check(&[2, 3, 4, 5], &[], Some(2));
-        // The first is down, the second has no room either, the third was tried.
+        // The first is down, the second has no space either, the third was tried.
         check(&[3, 4], &[], Some(3));
         check(&[3, 4], &[3], Some(4));
         check(&[3, 4], &[3, 4], None);

@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::gather::Gathering;
+use super::linger::LingerTimer;
 use super::proposals::Proposals;
 use crate::peer::Peers;
 use crate::raft::{Proposal, StateMachine, TypeConfig, Verdict, submit_here, submit_there};
@@ -44,7 +44,7 @@ struct Submission {
     sequence: u64,
     target: Target,
     proposal: Proposal,
-    /// It may have arrived before: a refusal proves nothing any more.
+    /// It may have arrived before: a rejection proves nothing any more.
     repeated: bool,
 }
 
@@ -60,7 +60,7 @@ impl Driver {
         let mut refused: Option<(Target, Instant)> = None;
         let mut gathering = gathering();
         // For the callers' timeouts. Who comes later has a later one, so it stays when those for whom it was set are answered:
-        // to set the clock anew for each costs a system call.
+        // to set the clock again for each costs a system call.
         let mut alarm = None;
         loop {
             let target = self.target();
@@ -161,16 +161,16 @@ impl Driver {
 }
 
 /// In a simulation nothing takes less than a millisecond.
-fn gathering() -> Option<Gathering> {
+fn gathering() -> Option<LingerTimer> {
     if threads::simulated() {
         return None;
     }
-    Gathering::new()
-        .inspect_err(|error| tracing::warn!(%error, "there is no timer for gathering commands"))
+    LingerTimer::new()
+        .inspect_err(|error| tracing::warn!(%error, "failed to create the proposal batching timer"))
         .ok()
 }
 
-async fn gathered(gathering: &Option<Gathering>) {
+async fn gathered(gathering: &Option<LingerTimer>) {
     match gathering {
         Some(gathering) => gathering.time().await,
         None => std::future::pending().await,

@@ -19,7 +19,7 @@ pub struct LeaderLeases {
 }
 
 impl LeaderLeases {
-    /// Renews a lease; answers `ttl` 0 if there is none, or its end is under way.
+    /// Renews a lease; returns `ttl` 0 if there is none, or it is being revoked.
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         self.reads.wait_as_leader().await?;
         let ttl = self.lessor.renew(id).unwrap_or(0);
@@ -56,7 +56,7 @@ impl LeaderLeases {
     }
 }
 
-/// The answer about a lease on its way to another member.
+/// The response about a lease on its way to another member.
 pub fn encode_time_to_live(response: &LeaseTimeToLiveResponse) -> Bytes {
     let mut out = Vec::new();
     for number in [

@@ -1,4 +1,4 @@
-//! The lease calls of the store's face.
+//! The lease calls of the store's public API.
 
 use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt};
@@ -33,7 +33,7 @@ impl Store {
             };
             match self.propose(Command::LeaseGrant { id, ttl }).await {
                 Ok(Outcome::LeaseGrant(response)) => return Ok(response),
-                Ok(other) => unreachable!("a grant was answered by {other:?}"),
+                Ok(other) => unreachable!("unexpected outcome of a lease grant: {other:?}"),
                 // Chosen by chance, so choose again.
                 Err(Error::LeaseExists) if request.id == 0 => {}
                 Err(error) => return Err(error),
@@ -45,11 +45,11 @@ impl Store {
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
         match self.propose(Command::LeaseRevoke { id }).await? {
             Outcome::LeaseRevoke(response) => Ok(response),
-            other => unreachable!("a revoke was answered by {other:?}"),
+            other => unreachable!("unexpected outcome of a lease revoke: {other:?}"),
         }
     }
 
-    /// Renews a lease, on the leader; answers `ttl` 0 if there is none, or its end is under way.
+    /// Renews a lease, on the leader; returns `ttl` 0 if there is none, or it is being revoked.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let leases = &self.inner.leases;
         let here = || {
@@ -58,7 +58,7 @@ impl Store {
                 .map_ok(|response| response.ttl)
                 .boxed()
         };
-        let decode = |answer: Bytes| serde_json::from_slice(&answer).ok();
+        let decode = |reply: Bytes| serde_json::from_slice(&reply).ok();
         let body = about(id, false);
         let ttl = self
             .inner
@@ -81,7 +81,7 @@ impl Store {
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let leases = &self.inner.leases;
         let here = || leases.time_to_live(id, keys).boxed();
-        let decode = |answer| decode_time_to_live(answer).ok();
+        let decode = |reply| decode_time_to_live(reply).ok();
         let body = about(id, keys);
         self.inner
             .to_leader

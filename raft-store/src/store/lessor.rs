@@ -1,6 +1,8 @@
 //! The lessor: when leases end. Runs on the leader only; the end itself is a replicated revoke.
 //!
 //! One timer for the next deadline. Apply knows no time: it only says which leases exist.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/lease`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use crate::metrics::Metrics;
 use crate::mvcc::apply::LeaseEffect;
 use crate::{Error, Leadership, limits};
 
-/// Deadlines of the leases. Pure: told the time by its caller.
+/// Deadlines of the leases. Pure: the caller passes the time.
 #[derive(Debug, Default)]
 struct Deadlines {
     leases: BTreeMap<i64, Lease>,
@@ -197,7 +199,7 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Follows leadership; while leading, proposes the end of leases whose time is over.
+    /// Watches leadership; while leading, proposes to revoke expired leases.
     pub async fn run(
         &self,
         mut leadership: watch::Receiver<Leadership>,
@@ -248,7 +250,7 @@ impl Lessor {
             }
             Err(Error::LeaseNotFound) => {}
             Err(error) => {
-                tracing::debug!(id, %error, "a lease's end could not be proposed; trying again");
+                tracing::debug!(id, %error, "failed to revoke an expired lease; retrying");
                 self.deadlines.lock().retry(id, Instant::now());
             }
         }

@@ -8,7 +8,7 @@ use crate::mvcc::{Failure, range};
 use crate::raft::Applied;
 use crate::*;
 
-/// What lies in a range at one revision, to be read in order, any number of times.
+/// What is in a range at one revision, to be read in order, any number of times.
 #[derive(Clone)]
 pub struct LongRange {
     view: Arc<Applied>,
@@ -38,7 +38,7 @@ impl Store {
 }
 
 impl LongRange {
-    /// The revision of the answer.
+    /// The revision of the response.
     pub fn revision(&self) -> i64 {
         self.view.horizon.revision
     }

@@ -1,4 +1,4 @@
-//! The membership calls of the store's face.
+//! The membership calls of the store's public API.
 
 use futures::FutureExt;
 use rand::Rng;
@@ -46,7 +46,7 @@ impl Store {
         Ok((added.ok_or(Error::MemberNotFound)?, members))
     }
 
-    /// Removes a member for good; those that are left.
+    /// Removes a member permanently; those that are left.
     pub async fn member_remove(&self, id: u64) -> Result<Vec<Member>, Error> {
         self.change_members(Change::Remove { id }).await
     }
@@ -89,7 +89,7 @@ impl Store {
         }
     }
 
-    /// Before this member stops: if it leads, it lets the voter lead that lacks least. Proposals go to that one.
+    /// Before this member stops: if it leads, it transfers leadership to the most up-to-date voter. Proposals go to that one.
     pub async fn hand_over(&self) {
         let node = &self.inner.node;
         let Ok((membership, facts)) = node.reconfigure.look(&node.raft) else {
@@ -105,14 +105,14 @@ impl Store {
         let moved = leadership.wait_for(|now| now.leader == Some(target));
         let limit = 2 * self.inner.config.election_timeout;
         match tokio::time::timeout(limit, moved).await {
-            Ok(_) => tracing::info!(to = format_args!("{target:x}"), "handed leadership over"),
-            Err(_) => tracing::warn!("leadership was not taken over in time"),
+            Ok(_) => tracing::info!(to = format_args!("{target:x}"), "transferred leadership"),
+            Err(_) => tracing::warn!("leadership transfer timed out"),
         }
     }
 
     async fn change_members(&self, change: Change) -> Result<Vec<Member>, Error> {
         let members = self.have_leader_change(&change).await?;
-        // As in etcd, the member that answers lists the change from then on. The change holds even if this member does not
+        // As in etcd, the member that responds lists the change from then on. The change holds even if this member does not
         // hear of it in time: the leader may look for it at a new address by now.
         let own = self.inner.node.peers.me.member;
         if members.iter().any(|member| member.id == own) {
@@ -127,19 +127,20 @@ impl Store {
         let made_before = change.is_refused_as_made(&self.members(false).await?);
         let body = serde_json::to_vec(change).expect("a change is JSON").into();
         let here = || node.reconfigure.change(&node.raft, change).boxed();
-        let decode = |answer: bytes::Bytes| serde_json::from_slice(&answer).ok();
+        let decode = |response: bytes::Bytes| serde_json::from_slice(&response).ok();
         let mut attempts = 0;
-        let answer = to_leader.ask_counting(Kind::ChangeMembers, body, here, decode, &mut attempts);
-        match answer.await {
-            // An earlier attempt may have made the change and lost its answer.
-            Err(refusal @ (Error::MemberNotFound | Error::MemberNotLearner))
+        let response =
+            to_leader.ask_counting(Kind::ChangeMembers, body, here, decode, &mut attempts);
+        match response.await {
+            // An earlier attempt may have made the change and lost its response.
+            Err(rejection @ (Error::MemberNotFound | Error::MemberNotLearner))
                 if attempts > 1 && !made_before =>
             {
                 let members = self.members(true).await?;
                 let made = change.is_refused_as_made(&members);
-                made.then_some(members).ok_or(refusal)
+                made.then_some(members).ok_or(rejection)
             }
-            answer => answer,
+            response => response,
         }
     }
 

@@ -13,13 +13,13 @@ use rand::Rng;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use super::answers::Answers;
 use super::disk_monitor::DiskMonitor;
 use super::leader_leases::LeaderLeases;
 use super::lessor::Lessor;
 use super::proposals::Proposals;
 use super::quota::Quota;
 use super::read_index::ReadIndex;
+use super::response_budget::ResponseBudget;
 use super::to_leader::ToLeader;
 use super::{Inner, Store, bootstrap, compaction};
 use crate::data_dir::{DataDir, Identity};
@@ -30,8 +30,8 @@ use crate::log::LogStorage;
 use crate::mvcc::apply::Mvcc;
 use crate::mvcc::engine::EngineError;
 use crate::mvcc::rows::Rows;
-use crate::peer::{Me, PeerNetwork, Tcp};
-use crate::raft::{Applied, Followed, Node, Outputs, Parts, StateMachine};
+use crate::peer::{LocalMember, PeerNetwork, Tcp};
+use crate::raft::{Applied, ApplyWatches, Node, Outputs, Parts, StateMachine};
 use crate::watch::Hub;
 use crate::{Bootstrap, Config, Leadership, Metrics, OpenError, limits};
 
@@ -105,7 +105,7 @@ async fn try_open(config: Config) -> Result<Store, OpenError> {
         lessor: shared.lessor,
         leases,
         to_leader,
-        answers: Answers::new(config.request_timeout()),
+        response_budget: ResponseBudget::new(config.request_timeout()),
         leadership,
         cleaned,
         background: Mutex::new(background),
@@ -127,12 +127,12 @@ async fn parts(
     data_dir: &DataDir,
     network: Arc<dyn PeerNetwork>,
     shared: &Shared,
-    followed: Followed,
+    followed: ApplyWatches,
     state_machine: StateMachine,
     metrics: &Metrics,
 ) -> Result<Parts, OpenError> {
     let identity = data_dir.identity;
-    let me = Me {
+    let me = LocalMember {
         cluster: identity.cluster_id,
         member: identity.member_id,
         incarnation: identity.incarnation,
@@ -243,10 +243,10 @@ impl Shared {
         let dispatcher = self.hub.clone();
         // Beside apply, which wakes it for every write: on another thread that costs a system call, and another processor.
         let dispatcher = node.runtime.spawn(async move {
-            // Watchers would wait for ever, and take it that nothing happens.
+            // Watchers would wait forever, and take it that nothing happens.
             let dispatched = AssertUnwindSafe(dispatcher.dispatch()).catch_unwind();
             if dispatched.await.is_err() {
-                end_process("handing changes to watchers", &"it ended by a panic");
+                end_process("panicked", &"it ended by a panic");
             }
         });
         (receiver, vec![cleaner, dispatcher])
@@ -271,8 +271,8 @@ impl Shared {
         tokio::spawn(monitor.run())
     }
 
-    /// Where apply tells of what it did, and those who listen: the member, and the cleaner for the floor.
-    fn outputs(&self, compacted: i64) -> (Outputs, Followed, watch::Receiver<i64>) {
+    /// Where apply publishes its results, and the subscribers: the member, and the cleaner for the floor.
+    fn outputs(&self, compacted: i64) -> (Outputs, ApplyWatches, watch::Receiver<i64>) {
         let outputs = Outputs {
             view: self.view.clone(),
             rows: self.rows.clone(),
@@ -285,7 +285,7 @@ impl Shared {
             removed: watch::Sender::new(BTreeSet::new()),
             compacted: watch::Sender::new(compacted),
         };
-        let followed = Followed {
+        let followed = ApplyWatches {
             term: outputs.term.subscribe(),
             index: outputs.index.subscribe(),
             removed: outputs.removed.subscribe(),
@@ -308,8 +308,9 @@ async fn open_engine(config: &Config, data_dir: &DataDir) -> Result<Arc<Engine>,
 /// The log of a cluster of one is committed by its leader: once it leads, everything is applied.
 async fn await_lead(mut leadership: watch::Receiver<Leadership>) -> Result<(), OpenError> {
     let led = leadership.wait_for(|leadership| leadership.is_leader).await;
-    led.map(drop)
-        .map_err(|_| OpenError::Raft("it ended before this member led".to_owned()))
+    led.map(drop).map_err(|_| {
+        OpenError::Raft("Raft stopped before this member became the leader".to_owned())
+    })
 }
 
 async fn open_data_dir(

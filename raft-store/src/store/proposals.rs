@@ -1,6 +1,6 @@
 //! From many callers to few log entries, and back: commands that wait share the next entry.
 //!
-//! An answer comes from this member's own apply, found by the entry's origin; so it needs no further hop, and an
+//! A response comes from this member's own apply, found by the entry's origin; so it needs no further hop, and an
 //! entry that comes back from a log written by an earlier run of the process answers nobody.
 //!
 //! A batch is handed to the leader of one term and to no other. If it cannot be known whether that leader put it into
@@ -20,7 +20,7 @@ use crate::metrics::Metrics;
 use crate::raft::Proposal;
 use crate::{Error, limits};
 
-pub type Answer = Result<Outcome, Error>;
+pub type Reply = Result<Outcome, Error>;
 
 /// Commands on their way, of one run of one member.
 pub struct Proposals {
@@ -30,7 +30,7 @@ pub struct Proposals {
     timeout: Duration,
     waiting: Mutex<Waiting>,
     pub(super) arrived: Notify,
-    in_flight: Mutex<Flying>,
+    in_flight: Mutex<InFlightBatch>,
     metrics: Metrics,
 }
 
@@ -61,14 +61,14 @@ struct Queued {
 }
 
 struct Caller {
-    answer: oneshot::Sender<Answer>,
+    response: oneshot::Sender<Reply>,
     since: Instant,
     /// The command means nothing under another leader than that of this term.
     only_term: Option<u64>,
 }
 
 #[derive(Default)]
-struct Flying {
+struct InFlightBatch {
     batches: VecDeque<InFlight>,
     /// Term of the newest applied entry.
     applied_term: u64,
@@ -96,13 +96,13 @@ impl Proposals {
     }
 
     /// Proposes a command and waits until it was applied here.
-    pub async fn propose(&self, command: Command) -> Answer {
+    pub async fn propose(&self, command: Command) -> Reply {
         self.propose_in(command, None).await
     }
 
     /// Likewise, but the command is void once another term has begun.
-    pub async fn propose_in(&self, command: Command, only_term: Option<u64>) -> Answer {
-        let (sender, answer) = oneshot::channel();
+    pub async fn propose_in(&self, command: Command, only_term: Option<u64>) -> Reply {
+        let (sender, response) = oneshot::channel();
         let bytes = size_hint(&command);
         {
             let mut waiting = self.waiting.lock();
@@ -114,7 +114,7 @@ impl Proposals {
                 return Err(Error::TooManyRequests);
             }
             let caller = Caller {
-                answer: sender,
+                response: sender,
                 since: Instant::now(),
                 only_term,
             };
@@ -122,10 +122,10 @@ impl Proposals {
             waiting.bytes += bytes;
         }
         self.arrived.notify_one();
-        match answer.await {
-            Ok(answer) => answer,
+        match response.await {
+            Ok(response) => response,
             Err(_) => Err(Error::OutcomeUnknown(
-                "the store stopped meanwhile".to_owned(),
+                "the store stopped during the request".to_owned(),
             )),
         }
     }
@@ -136,7 +136,7 @@ impl Proposals {
         waiting.closed = true;
         waiting.bytes = 0;
         for queued in waiting.commands.drain(..) {
-            let _ = queued.caller.answer.send(Err(Error::Stopped));
+            let _ = queued.caller.response.send(Err(Error::Stopped));
         }
         drop(waiting);
         self.in_flight.lock().batches.clear();
@@ -158,8 +158,8 @@ impl Proposals {
                 break;
             };
             if caller.only_term.is_some_and(|only| only != term) {
-                let _ = caller.answer.send(Err(Error::LeaderChanged));
-            } else if !caller.answer.is_closed() {
+                let _ = caller.response.send(Err(Error::LeaderChanged));
+            } else if !caller.response.is_closed() {
                 bytes += size;
                 commands.push(command);
                 callers.push(caller);
@@ -202,30 +202,32 @@ impl Proposals {
         (origin.member, origin.boot) == (self.member, self.boot)
     }
 
-    /// Whether a caller of this member still waits for an answer out of this batch.
+    /// Whether a caller of this member still waits for a response out of this batch.
     pub fn awaits(&self, origin: Origin) -> bool {
         let waits = |batch: &InFlight| {
             let mut callers = batch.callers.iter();
-            batch.sequence == origin.sequence && callers.any(|caller| !caller.answer.is_closed())
+            batch.sequence == origin.sequence && callers.any(|caller| !caller.response.is_closed())
         };
         self.is_own(origin) && self.in_flight.lock().batches.iter().any(waits)
     }
 
-    /// Answers the callers of an applied batch, if this run of this member proposed it.
-    pub fn complete(&self, origin: Origin, answers: Vec<Answer>) {
+    /// Completes the calls of an applied batch, if this run of this member proposed it.
+    pub fn complete(&self, origin: Origin, responses: Vec<Reply>) {
         if !self.is_own(origin) {
             return;
         }
         let Some(batch) = self.remove(origin.sequence) else {
             return;
         };
-        self.metrics.proposals_applied.inc_by(answers.len() as u64);
+        self.metrics
+            .proposals_applied
+            .inc_by(responses.len() as u64);
         if let Some(first) = batch.callers.first() {
             self.metrics.note_command(first.since.elapsed());
         }
-        for (caller, answer) in batch.callers.into_iter().zip(answers) {
-            // A caller that gave up does not take its answer.
-            let _ = caller.answer.send(answer);
+        for (caller, response) in batch.callers.into_iter().zip(responses) {
+            // A caller that gave up does not take its response.
+            let _ = caller.response.send(response);
         }
     }
 
@@ -245,11 +247,11 @@ impl Proposals {
         self.requeue(lost);
     }
 
-    /// The state was replaced by another member's: whether what is under way is in it cannot be told.
+    /// The state was replaced by another member's: whether what is in progress is in it cannot be notified.
     pub fn outcome_unknown(&self) {
         let batches = std::mem::take(&mut self.in_flight.lock().batches);
         for caller in batches.into_iter().flat_map(|batch| batch.callers) {
-            let _ = caller.answer.send(Err(Error::TimeoutLeaderFailed));
+            let _ = caller.response.send(Err(Error::TimeoutLeaderFailed));
         }
     }
 
@@ -285,8 +287,8 @@ impl Proposals {
             let queued = commands.zip(batch.callers);
             for (command, caller) in queued.collect::<Vec<_>>().into_iter().rev() {
                 if waiting.closed {
-                    let _ = caller.answer.send(Err(Error::Stopped));
-                } else if !caller.answer.is_closed() {
+                    let _ = caller.response.send(Err(Error::Stopped));
+                } else if !caller.response.is_closed() {
                     waiting.bytes += size_hint(&command);
                     waiting.commands.push_front(Queued { command, caller });
                 }
@@ -296,7 +298,7 @@ impl Proposals {
         self.arrived.notify_one();
     }
 
-    /// Commands that wait or are under way.
+    /// Commands that wait or are in progress.
     pub fn pending(&self) -> usize {
         let waiting = self.waiting.lock().commands.len();
         let in_flight = self.in_flight.lock();
@@ -323,7 +325,7 @@ impl Proposals {
         Some(since + self.timeout)
     }
 
-    /// Tells callers whose time is over that it is.
+    /// Fails the calls that have timed out.
     pub(super) fn expire(&self, now: Instant) {
         let over = |caller: &Caller| caller.since + self.timeout <= now;
         let mut waiting = self.waiting.lock();
@@ -334,7 +336,7 @@ impl Proposals {
         {
             if let Some(queued) = waiting.pop() {
                 self.metrics.proposals_failed.inc();
-                let _ = queued.caller.answer.send(Err(Error::Timeout));
+                let _ = queued.caller.response.send(Err(Error::Timeout));
             }
         }
         drop(waiting);
@@ -348,7 +350,7 @@ impl Proposals {
                 .proposals_failed
                 .inc_by(batch.callers.len() as u64);
             for caller in batch.callers.drain(..) {
-                let _ = caller.answer.send(Err(Error::TimeoutLeaderFailed));
+                let _ = caller.response.send(Err(Error::TimeoutLeaderFailed));
             }
             false
         });
@@ -369,7 +371,7 @@ mod tests {
         proposals: &std::sync::Arc<Proposals>,
         id: i64,
         only_term: Option<u64>,
-    ) -> tokio::task::JoinHandle<Answer> {
+    ) -> tokio::task::JoinHandle<Reply> {
         let proposals = proposals.clone();
         tokio::spawn(async move {
             let command = Command::LeaseRevoke { id };
@@ -383,7 +385,7 @@ mod tests {
         taken.map_or(Vec::new(), |taken| taken.batch().commands.clone())
     }
 
-    fn done() -> Answer {
+    fn done() -> Reply {
         Ok(Outcome::LeaseRevoke(LeaseRevokeResponse { revision: 9 }))
     }
 
@@ -430,7 +432,7 @@ mod tests {
         proposals.arrived.notified().await;
         let refused = large(limits::MAX_QUEUED_BYTES / 2 + 1).await;
         assert_eq!(refused.unwrap(), Err(Error::TooManyRequests));
-        // What is under way and comes back is counted again, and let go of when its time is over.
+        // What is in progress and comes back is counted again, and let go of when its time is over.
         proposals.refused(1);
         assert!(proposals.queued().1 > limits::MAX_QUEUED_BYTES);
         tokio::time::sleep_until(proposals.next_timeout().unwrap()).await;

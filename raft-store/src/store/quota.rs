@@ -1,4 +1,6 @@
 //! The quota of the state. As in etcd, a write beyond it is refused and raises the NOSPACE alarm; reads go on.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/quota.go`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,6 +1,6 @@
 //! ReadIndex: proof, before a linearizable read, that this member has applied all that was acknowledged before it.
 //!
-//! Reads that come while a round is under way share the next one; a follower's round is one question to the leader,
+//! Reads that come while a round is in progress share the next one; a follower's round is one question to the leader,
 //! which shares it with its own. The only voter needs no round: it acknowledges a write after its own view shows it,
 //! so while it leads its view holds every acknowledged write.
 
@@ -27,7 +27,7 @@ pub enum Waiter {
     Applied(oneshot::Sender<Result<(), Error>>),
     /// Another member: wants to know the index, from the leader only.
     Index(oneshot::Sender<Result<u64, Error>>),
-    /// A reader that only the leader can answer.
+    /// A reader that only the leader can respond.
     Leader(oneshot::Sender<Result<(), Error>>),
 }
 
@@ -81,7 +81,7 @@ impl ReadIndex {
         self.ask(Waiter::Index).await
     }
 
-    /// Reads that wait to be taken up by a round.
+    /// Reads that wait for the next round.
     pub fn queued(&self) -> usize {
         self.waiters.max_capacity() - self.waiters.capacity()
     }
@@ -107,7 +107,7 @@ pub struct Rounds {
     /// Index of the newest applied entry.
     pub applied: watch::Receiver<u64>,
     pub request_timeout: Duration,
-    /// A leader that did not answer is asked again after this.
+    /// Retry interval after the leader failed to respond.
     pub retry: Duration,
 }
 
@@ -131,7 +131,7 @@ impl Rounds {
                 let result = self.applied_round().await;
                 for waiter in batch.drain(..) {
                     if let Waiter::Applied(sender) = waiter {
-                        // A reader that gave up does not take its answer.
+                        // A reader that gave up does not take its response.
                         let _ = sender.send(result.clone());
                     }
                 }
@@ -139,9 +139,9 @@ impl Rounds {
         }
     }
 
-    /// Answers everyone if the leader's round succeeded; else whoever may ask another leader stays.
+    /// Completes all reads if the leader's round succeeded; else those that may ask another leader stay.
     async fn settle_as_leader(&mut self, batch: &mut Vec<Waiter>, index: Result<u64, Error>) {
-        answer_index(batch, &index);
+        serve_read_index(batch, &index);
         if batch.is_empty() {
             return;
         }
@@ -167,7 +167,7 @@ impl Rounds {
         Instant::now() + self.request_timeout
     }
 
-    /// Asks whoever leads until one answers, for at most as long as a request may take.
+    /// Asks whoever leads until one responses, for at most as long as a request may take.
     async fn applied_round(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         loop {
@@ -204,11 +204,11 @@ impl Rounds {
 
     async fn index_there(&self, leader: u64) -> Result<u64, Error> {
         let link = self.peers.link(leader);
-        let answer = link
+        let response = link
             .call(Kind::ReadIndex, Bytes::new(), self.request_timeout)
             .await;
-        let answer = answer.map_err(|_| Error::NoLeader)?;
-        serde_json::from_slice(&answer).map_err(|_| Error::NoLeader)
+        let response = response.map_err(|_| Error::NoLeader)?;
+        serde_json::from_slice(&response).map_err(|_| Error::NoLeader)
     }
 
     async fn index_here(&self, leader: Option<u64>) -> Result<u64, Error> {
@@ -227,7 +227,7 @@ impl Rounds {
 }
 
 /// Other members need not wait until this one has applied what they ask for.
-fn answer_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
+fn serve_read_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
     let asked = |waiter: &mut Waiter| matches!(waiter, Waiter::Index(_));
     for waiter in batch.extract_if(.., asked) {
         if let Waiter::Index(sender) = waiter {

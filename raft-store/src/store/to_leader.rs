@@ -1,4 +1,4 @@
-//! Calls that only the leader can answer: made there, and made again when another leads.
+//! Calls that only the leader can respond: made there, and made again when another leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ pub struct ToLeader {
     pub peers: Arc<Peers>,
     pub leadership: watch::Receiver<Leadership>,
     pub timeout: Duration,
-    /// A leader that did not answer is asked again after this.
+    /// Retry interval after the leader failed to respond.
     pub retry: Duration,
 }
 
 impl ToLeader {
-    /// Runs `here` if this member leads, else makes the call; until one answers or the time is over.
+    /// Runs `here` if this member leads, else makes the call; until one responses or the time is over.
     pub async fn ask<'a, T>(
         &'a self,
         kind: Kind,
@@ -32,7 +32,7 @@ impl ToLeader {
         self.ask_counting(kind, body, here, decode, &mut 0).await
     }
 
-    /// Likewise, and counts the attempts. An attempt whose answer was lost may have had its effect.
+    /// Likewise, and counts the attempts. An attempt whose response was lost may have had its effect.
     pub async fn ask_counting<'a, T>(
         &'a self,
         kind: Kind,
@@ -51,9 +51,9 @@ impl ToLeader {
                     Some(leader) if leader == self.peers.me.member => here().await,
                     Some(leader) => {
                         let link = self.peers.link(leader);
-                        let answer = link.call(kind, body.clone(), self.timeout).await;
-                        match answer {
-                            Ok(answer) => decode(answer).ok_or(Error::NoLeader),
+                        let response = link.call(kind, body.clone(), self.timeout).await;
+                        match response {
+                            Ok(response) => decode(response).ok_or(Error::NoLeader),
                             Err(PeerError::Failed(error)) => Err(error),
                             Err(_) => Err(Error::NoLeader),
                         }

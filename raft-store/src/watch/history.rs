@@ -13,7 +13,7 @@ use crate::{Event, EventKind, limits};
 
 /// A stretch of history.
 #[derive(Debug, Default)]
-pub struct Stretch {
+pub struct EventPage {
     pub revisions: Vec<Revision>,
     /// Everything up to here was read.
     pub upto: i64,
@@ -32,14 +32,14 @@ pub fn read(
     max_revisions: usize,
     prev_kv: bool,
     wants: &dyn Fn(&Event) -> bool,
-) -> Result<Stretch, EngineError> {
+) -> Result<EventPage, EngineError> {
     let start = keys::revision_key(At { main: from, sub: 0 });
     let end = keys::revision_key(At {
         main: upto + 1,
         sub: 0,
     });
     let mut found: Vec<(Event, Option<At>)> = Vec::new();
-    let mut stretch = Stretch {
+    let mut stretch = EventPage {
         revisions: Vec::new(),
         upto,
     };

@@ -11,7 +11,7 @@ use super::index::{Group, Index};
 use super::queue::Queue;
 use super::ring::{Revision, Ring};
 use crate::metrics::Metrics;
-use crate::mvcc::Horizon;
+use crate::mvcc::RevisionBounds;
 use crate::planted::{Bug, planted};
 use crate::raise::raise;
 use crate::{Event, WatchRequest, limits};
@@ -56,7 +56,7 @@ impl Hub {
     }
 
     /// Takes the events of newly applied revisions; called by apply, after the view shows them.
-    pub fn publish(&self, horizon: Horizon, events: Vec<Arc<Event>>) {
+    pub fn publish(&self, horizon: RevisionBounds, events: Vec<Arc<Event>>) {
         if *self.applied.borrow() == horizon.revision {
             return;
         }
@@ -84,7 +84,7 @@ impl Hub {
 
     /// The state was replaced by one at `horizon`: all watchers read what they miss from its history. Called after
     /// the view shows it.
-    pub fn jump(&self, horizon: Horizon) {
+    pub fn jump(&self, horizon: RevisionBounds) {
         self.metrics.revision.set(horizon.revision);
         self.ring.lock().restart(horizon.revision);
         self.applied.send_replace(horizon.revision);
@@ -199,7 +199,7 @@ impl Hub {
         }
     }
 
-    /// Sets the metrics that tell how far watchers are behind.
+    /// Sets the metrics of how far watchers are behind.
     pub fn measure(&self) {
         let revision = *self.applied.borrow();
         let (mut slow, mut lag, mut events) = (0, 0, 0);
@@ -254,7 +254,7 @@ impl Hub {
         self.published.notify_one();
     }
 
-    /// Follows the revision up to which events were handed out.
+    /// Watches the revision up to which events were handed out.
     pub fn dispatched(&self) -> watch::Receiver<i64> {
         self.dispatched.subscribe()
     }

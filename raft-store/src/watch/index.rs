@@ -1,6 +1,8 @@
 //! Who watches a key: a table for single keys, an interval tree for ranges.
 //!
 //! Watchers of one and the same range form a group; the tree over the groups is rebuilt when groups came or went.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/watcher_group.go`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

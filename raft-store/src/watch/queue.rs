@@ -70,7 +70,7 @@ pub struct Backlog {
 }
 
 /// What a watcher found in its queue.
-pub enum Found {
+pub enum Dequeued {
     Nothing,
     Revisions(Vec<Revision>),
     /// Some revisions were dropped: all that is missing must be read from history.
@@ -114,7 +114,7 @@ impl Filter {
         })
     }
 
-    /// Events that are known to lie in the range: only the kinds are left to look at.
+    /// Events that are known to be in the range: only the kinds are left to look at.
     pub fn apply_to_matched(&self, revision: &Revision) -> Option<Revision> {
         if self.drops_kinds() {
             self.apply(revision)
@@ -135,7 +135,7 @@ impl Queue {
         }
     }
 
-    /// Adds a revision that lies in the watcher's range; whether the queue is given up for it.
+    /// Adds a revision that is in the watcher's range; whether the queue is given up for it.
     pub fn push(&self, revision: &Revision) -> bool {
         let Some(revision) = self.filter.apply_to_matched(revision) else {
             return false;
@@ -206,16 +206,16 @@ impl Queue {
     }
 
     /// Takes revisions until `max_revisions` or `max_events` is reached.
-    pub fn take(&self, max_revisions: usize, max_bytes: usize) -> Found {
+    pub fn take(&self, max_revisions: usize, max_bytes: usize) -> Dequeued {
         let mut state = self.state.lock();
         if state.overflowed {
-            return Found::Overflowed;
+            return Dequeued::Overflowed;
         }
         if state.revisions.is_empty() {
             return if state.closed {
-                Found::Closed
+                Dequeued::Closed
             } else {
-                Found::Nothing
+                Dequeued::Nothing
             };
         }
         let mut taken = Vec::new();
@@ -227,7 +227,7 @@ impl Queue {
             bytes += size(&revision);
             taken.push(revision);
         }
-        Found::Revisions(taken)
+        Dequeued::Revisions(taken)
     }
 }
 
@@ -299,7 +299,7 @@ mod tests {
         assert!(queue.push(&revision(5, third)));
         assert!(!queue.push(&revision(6, 0)), "only once");
         assert_eq!(queue.backlog(6), backlog(true, 5, 0));
-        assert!(matches!(queue.take(9, 9), Found::Overflowed));
+        assert!(matches!(queue.take(9, 9), Dequeued::Overflowed));
         queue.reset();
         queue.note_taken(4, true);
         assert_eq!(queue.backlog(6), backlog(true, 2, 0));
@@ -319,7 +319,7 @@ mod tests {
         let queue = queue();
         let full = limits::WATCH_QUEUE_REVISIONS as i64;
         assert!((0..full).all(|at| !queue.push(&revision(at + 2, 0))));
-        assert!(matches!(queue.take(1, 9), Found::Revisions(taken) if taken.len() == 1));
+        assert!(matches!(queue.take(1, 9), Dequeued::Revisions(taken) if taken.len() == 1));
         assert!(!queue.push(&revision(full + 2, 0)));
         assert!(queue.push(&revision(full + 3, 0)));
     }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::history;
 use super::hub::Hub;
-use super::queue::{Found, Queue, size};
+use super::queue::{Dequeued, Queue, size};
 use super::ring::Revision;
 use crate::raft::Applied;
 use crate::{WatchBatch, WatchError, WatchRequest, limits};
@@ -79,7 +79,7 @@ impl Watcher {
     fn poll(&mut self, dispatched: i64) -> Result<Option<WatchBatch>, WatchError> {
         while self.delivered < self.history_until {
             let batch = self.read_past()?;
-            // A past without events is progress too: nobody else will tell it before the next change.
+            // A past without events is progress too: nothing else will report it before the next change.
             if !batch.events.is_empty() || self.queue.filter.request.progress {
                 return Ok(Some(batch));
             }
@@ -88,18 +88,18 @@ impl Watcher {
             .queue
             .take(limits::WATCH_BATCH_REVISIONS, limits::WATCH_BATCH_BYTES)
         {
-            Found::Revisions(revisions) => {
+            Dequeued::Revisions(revisions) => {
                 let batch = batch_of(revisions);
                 self.advance(self.delivered.max(batch.revision));
                 Ok(Some(batch))
             }
-            Found::Overflowed => {
+            Dequeued::Overflowed => {
                 self.history_until = self.hub.resume(&self.queue);
                 self.advance(self.delivered);
                 self.poll(dispatched)
             }
-            Found::Closed => Err(WatchError::Closed),
-            Found::Nothing => {
+            Dequeued::Closed => Err(WatchError::Closed),
+            Dequeued::Nothing => {
                 let news = dispatched > self.delivered;
                 self.advance(self.delivered.max(dispatched));
                 let wanted = news && self.queue.filter.request.progress;

@@ -22,8 +22,8 @@ impl World {
             if now >= better {
                 better = u64::MAX;
                 let keep = self.random.random();
-                self.tell("the network is whole again");
-                self.net.mend(keep);
+                self.trace("the network is whole again");
+                self.net.heal(keep);
                 self.net.lock().quality = Quality::GOOD;
             }
             if now >= next {
@@ -61,7 +61,7 @@ impl World {
 
     fn lose_power(&mut self, at: usize) {
         if self.hosts[at].is_up() {
-            self.tell(&format!("{} loses its power", name(at)));
+            self.trace(&format!("{} loses its power", name(at)));
             self.hosts[at].starts_at = self.back_in(8_000);
             self.hosts[at].lose_power(&self.net);
         }
@@ -84,20 +84,20 @@ impl World {
         host.spawn(async move {
             store.shutdown().await;
             drop(store);
-            *slot.lock().expect("nobody panicked with it") = super::host::Life::Stopped;
+            *slot.lock().expect("nobody panicked with it") = super::host::HostState::Stopped;
         });
-        self.tell(&format!("{} is stopped", name(at)));
+        self.trace(&format!("{} is stopped", name(at)));
     }
 
     fn pause(&mut self, at: usize) {
         self.hosts[at].stands_until = self.back_in(6_000);
-        self.tell(&format!("{} stands still", name(at)));
+        self.trace(&format!("{} stands still", name(at)));
     }
 
     fn slow_disk(&mut self, at: usize) {
         let slowness = *[1, 10, 100].choose(&mut self.random).expect("not empty");
         self.hosts[at].slowness = slowness;
-        self.tell(&format!("the disk of {} is slower by {slowness}", name(at)));
+        self.trace(&format!("the disk of {} is slower by {slowness}", name(at)));
     }
 
     fn partition(&mut self) -> bool {
@@ -119,7 +119,7 @@ impl World {
             }
         }
         drop(net);
-        self.tell(&format!(
+        self.trace(&format!(
             "{one:?} and {other:?} are apart ({there}, {back})"
         ));
         true
@@ -130,7 +130,7 @@ impl World {
             latency_micros: (100, self.random.random_range(5_000..400_000)),
             reset_ratio: self.random.random_range(10..2_000),
         };
-        self.tell(&format!("the network is bad: {quality:?}"));
+        self.trace(&format!("the network is bad: {quality:?}"));
         self.net.lock().quality = quality;
         true
     }
@@ -143,7 +143,7 @@ impl World {
     fn known_members(&mut self) -> Option<(usize, Vec<Member>)> {
         let at = self.any_serving()?;
         let pending = self.call(at, |store| async move { store.members(false).await });
-        let members = self.await_answer(&pending, 10)?.ok()?;
+        let members = self.await_response(&pending, 10)?.ok()?;
         Some((at, members))
     }
 
@@ -154,7 +154,7 @@ impl World {
         let Some(to) = members.choose(&mut self.random).map(|member| member.id) else {
             return;
         };
-        self.tell(&format!("leadership is to go to {to:x}"));
+        self.trace(&format!("leadership is to go to {to:x}"));
         self.call(at, move |store| async move { store.move_leader(to).await });
     }
 
@@ -165,7 +165,7 @@ impl World {
         };
         if next > 2 {
             let revision = self.random.random_range(1..next);
-            self.tell(&format!("compaction to {revision}"));
+            self.trace(&format!("compaction to {revision}"));
             self.call(at, move |store| async move {
                 store.compact(revision, false).await
             });
@@ -180,7 +180,7 @@ impl World {
             return;
         }
         let (number, learner) = (self.hosts.len(), self.random.random_ratio(1, 4));
-        self.tell(&format!(
+        self.trace(&format!(
             "{} is added (as learner: {learner})",
             name(number)
         ));
@@ -188,11 +188,11 @@ impl World {
         let pending = self.call(at, move |store| async move {
             store.member_add(urls, learner).await
         });
-        let answer = self.await_answer(&pending, 10_000);
-        match answer {
+        let response = self.await_response(&pending, 10_000);
+        match response {
             // It may have been added all the same.
             Some(Ok(_) | Err(Error::Timeout | Error::TimeoutLeaderFailed)) | None => {}
-            Some(Err(error)) => return self.tell(&format!("it was not: {error}")),
+            Some(Err(error)) => return self.trace(&format!("it was not: {error}")),
         }
         let known = members.iter().flat_map(|member| {
             let urls = member.peer_urls.iter();
@@ -214,7 +214,7 @@ impl World {
             return;
         };
         let id = member.id;
-        self.tell(&format!("{} ({id:x}) is removed", member.name));
+        self.trace(&format!("{} ({id:x}) is removed", member.name));
         self.call(
             at,
             move |store| async move { store.member_remove(id).await },
@@ -234,7 +234,7 @@ impl World {
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse::<u32>().ok());
         let new = url(at, moves.expect("a port of ours") - 2380 + 1);
-        self.tell(&format!("{} moves to {new}", name(at)));
+        self.trace(&format!("{} moves to {new}", name(at)));
         let (id, urls) = (member.id, vec![new.clone()]);
         self.call(asked, move |store| async move {
             store.member_update(id, urls).await

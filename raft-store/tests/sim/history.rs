@@ -1,7 +1,7 @@
 //! What clients did and saw, and whether a store that is linearizable, loses nothing and keeps its promises to
 //! watchers could have answered so.
 //!
-//! Revisions make the search for an order needless: every write names its place, every read the state that it saw.
+//! Revisions make the search for an order needless: every write names its position, every read the state that it saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,15 +10,15 @@ use raft_store::{Event, EventKind, KeyValue, WatchBatch};
 
 /// A key's newest value as far as it matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct Latest {
     pub value: String,
     pub create: i64,
     pub modified: i64,
     pub version: i64,
 }
 
-pub fn held(kv: &KeyValue) -> (String, Held) {
-    let held = Held {
+pub fn held(kv: &KeyValue) -> (String, Latest) {
+    let held = Latest {
         value: String::from_utf8_lossy(&kv.value).into_owned(),
         create: kv.create_revision,
         modified: kv.mod_revision,
@@ -28,7 +28,7 @@ pub fn held(kv: &KeyValue) -> (String, Held) {
 }
 
 /// One event: the key, and what it holds from then on.
-pub type Change = (String, Option<Held>);
+pub type Change = (String, Option<Latest>);
 
 fn change(event: &Event) -> Change {
     let (key, held) = held(&event.kv);
@@ -51,7 +51,7 @@ pub enum Seen {
     Read {
         revision: i64,
         key: String,
-        found: Option<Held>,
+        found: Option<Latest>,
         linearizable: bool,
     },
     /// Certainly without effect.
@@ -159,7 +159,7 @@ impl History {
         let mut found = Vec::new();
         self.check_watches(&mut found);
         let states = self.replay(&mut found);
-        self.check_answers(&states, &mut found);
+        self.check_responses(&states, &mut found);
         self.check_order(&mut found);
         self.check_effects(&mut found);
         self.check_leases(&mut found);
@@ -198,8 +198,8 @@ impl History {
     }
 
     /// Goes through the log; what each key held, by revision.
-    fn replay(&self, found: &mut Vec<String>) -> BTreeMap<String, BTreeMap<i64, Option<Held>>> {
-        let mut states: BTreeMap<String, BTreeMap<i64, Option<Held>>> = BTreeMap::new();
+    fn replay(&self, found: &mut Vec<String>) -> BTreeMap<String, BTreeMap<i64, Option<Latest>>> {
+        let mut states: BTreeMap<String, BTreeMap<i64, Option<Latest>>> = BTreeMap::new();
         for (revision, changes) in &self.log {
             for (key, new) in changes {
                 let versions = states.entry(key.clone()).or_default();
@@ -221,10 +221,10 @@ impl History {
         states
     }
 
-    /// Every answer is what the log says of its revision.
-    fn check_answers(
+    /// Every response is what the log says of its revision.
+    fn check_responses(
         &self,
-        states: &BTreeMap<String, BTreeMap<i64, Option<Held>>>,
+        states: &BTreeMap<String, BTreeMap<i64, Option<Latest>>>,
         found: &mut Vec<String>,
     ) {
         let at = |key: &str, revision: i64| {
@@ -245,7 +245,7 @@ impl History {
                         continue;
                     };
                     let put = |key: &str, value: &str| {
-                        let is = |held: &Held| held.value == value;
+                        let is = |held: &Latest| held.value == value;
                         changes
                             .iter()
                             .any(|(changed, new)| changed == key && new.as_ref().is_some_and(is))
@@ -377,8 +377,8 @@ impl History {
 mod tests {
     use super::*;
 
-    fn value(value: &str, create: i64, modified: i64, version: i64) -> Option<Held> {
-        Some(Held {
+    fn value(value: &str, create: i64, modified: i64, version: i64) -> Option<Latest> {
+        Some(Latest {
             value: value.to_owned(),
             create,
             modified,
@@ -404,7 +404,7 @@ mod tests {
         }
     }
 
-    fn read(revision: i64, found: Option<Held>) -> Seen {
+    fn read(revision: i64, found: Option<Latest>) -> Seen {
         Seen::Read {
             revision,
             key: "k".to_owned(),

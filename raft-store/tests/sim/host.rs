@@ -15,7 +15,7 @@ use super::network::Net;
 
 /// What the member that runs there has come to.
 #[derive(Clone, Default)]
-pub enum Life {
+pub enum HostState {
     #[default]
     Starting,
     Serving(Store),
@@ -25,7 +25,7 @@ pub enum Life {
     Stopped,
 }
 
-pub type Slot = Arc<Mutex<Life>>;
+pub type Slot = Arc<Mutex<HostState>>;
 
 pub struct Host {
     pub config: Config,
@@ -42,7 +42,7 @@ pub struct Host {
     pub stands_until: u64,
     /// How much longer its disk takes.
     pub slowness: u32,
-    /// It is out of the game for good.
+    /// It is out of the game permanently.
     pub retired: bool,
     /// When it is to be started again.
     pub starts_at: u64,
@@ -71,7 +71,7 @@ impl Host {
 
     pub fn store(&self) -> Option<Store> {
         match &*self.slot.lock().expect("nobody panicked with it") {
-            Life::Serving(store) => Some(store.clone()),
+            HostState::Serving(store) => Some(store.clone()),
             _ => None,
         }
     }
@@ -130,14 +130,14 @@ impl Host {
         self.now = libc_seam::clock();
     }
 
-    /// The power fails: what was not synced is lost, in part or whole, and nobody is told.
+    /// The power fails: what was not synced is lost, in part or whole, and nobody is notified.
     pub fn lose_power(&mut self, net: &Net) {
         let Some(runtime) = self.runtime.take() else {
             return;
         };
         let data = &self.config.data_dir;
         // The state's database writes what it holds when it is closed: what it has written by now is kept aside.
-        let kept = Kept::of(data);
+        let kept = SavedDatabases::of(data);
         net.lock().silent = true;
         fault::lose_power(true);
         libc_seam::set_clock(self.now);
@@ -171,24 +171,24 @@ async fn live(config: Config, slot: Slot, history: Shared) {
                 error @ (OpenError::NoCluster { .. }
                 | OpenError::NotAdded { .. }
                 | OpenError::Removed { .. }),
-            ) => return set(Life::Over(error.to_string())),
+            ) => return set(HostState::Over(error.to_string())),
             Err(error) => {
                 history.violation(format!("{} does not open: {error}", config.name));
-                return set(Life::Over(error.to_string()));
+                return set(HostState::Over(error.to_string()));
             }
         }
     };
-    set(Life::Serving(store.clone()));
+    set(HostState::Serving(store.clone()));
     let why = store.ended().await;
-    set(Life::Over(why));
+    set(HostState::Over(why));
 }
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
-/// The databases of a state as they lie on disk.
-struct Kept(Vec<(PathBuf, Files)>);
+/// The databases of a state as they are on disk.
+struct SavedDatabases(Vec<(PathBuf, Files)>);
 
-impl Kept {
+impl SavedDatabases {
     fn of(data: &Path) -> Self {
         loop {
             // A file that goes while others are read: then once more.

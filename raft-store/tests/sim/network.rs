@@ -193,8 +193,8 @@ impl Net {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Cuts or mends directions at random moments' notice: what was held up arrives late, or its connection breaks.
-    pub fn mend(&self, keep: bool) {
+    /// Cuts or heals directions at random moments: what was held up arrives late, or its connection breaks.
+    pub fn heal(&self, keep: bool) {
         let blocked = std::mem::take(&mut self.lock().blocked);
         if !keep {
             self.reset(|from, to| blocked.contains(&(from, to)) || blocked.contains(&(to, from)));

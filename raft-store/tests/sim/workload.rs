@@ -7,7 +7,7 @@ use raft_store::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::history::{Held, Op};
+use super::history::{Latest, Op};
 use super::history::{Seen, Shared, held};
 use super::network::{MILLI, Net};
 
@@ -101,8 +101,8 @@ impl Client {
     async fn put(&mut self, key: &str) -> Seen {
         let value = self.value();
         match self.store.put(put_request(key, &value, 0)).await {
-            Ok(answer) => Seen::Wrote {
-                revision: answer.revision,
+            Ok(response) => Seen::Wrote {
+                revision: response.revision,
                 puts: vec![(key.to_owned(), value)],
                 deletes: Vec::new(),
                 expected: None,
@@ -121,8 +121,8 @@ impl Client {
             ..Default::default()
         };
         match self.store.txn(request).await {
-            Ok(answer) => Seen::Wrote {
-                revision: answer.revision,
+            Ok(response) => Seen::Wrote {
+                revision: response.revision,
                 puts: vec![(key.to_owned(), one), ("pair".to_owned(), other)],
                 deletes: Vec::new(),
                 expected: None,
@@ -145,20 +145,20 @@ impl Client {
             ..Default::default()
         };
         match self.store.txn(request).await {
-            Ok(answer) if answer.succeeded => {
-                self.known[at] = answer.revision;
+            Ok(response) if response.succeeded => {
+                self.known[at] = response.revision;
                 Seen::Wrote {
-                    revision: answer.revision,
+                    revision: response.revision,
                     puts: vec![(key.to_owned(), value)],
                     deletes: Vec::new(),
                     expected: Some((key.to_owned(), modified)),
                 }
             }
-            Ok(answer) => match answer.responses.first() {
+            Ok(response) => match response.responses.first() {
                 Some(ResponseOp::Range(range)) => {
                     let found = range.kvs.first().map(|kv| held(kv).1);
                     self.known[at] = found.as_ref().map_or(0, |held| held.modified);
-                    read(key, answer.revision, found, true)
+                    read(key, response.revision, found, true)
                 }
                 other => panic!("a range was answered by {other:?}"),
             },
@@ -172,23 +172,23 @@ impl Client {
             ..Default::default()
         };
         match self.store.delete_range(request).await {
-            Ok(answer) if answer.deleted == 1 => Seen::Wrote {
-                revision: answer.revision,
+            Ok(response) if response.deleted == 1 => Seen::Wrote {
+                revision: response.revision,
                 puts: Vec::new(),
                 deletes: vec![key.to_owned()],
                 expected: None,
             },
-            Ok(answer) => read(key, answer.revision, None, true),
+            Ok(response) => read(key, response.revision, None, true),
             Err(error) => self.failed(&error, Vec::new()),
         }
     }
 
     async fn get(&mut self, key: &str, at: usize, serializable: bool) -> Seen {
         match self.store.range(range_request(key, serializable)).await {
-            Ok(answer) => {
-                let found = answer.kvs.first().map(|kv| held(kv).1);
+            Ok(response) => {
+                let found = response.kvs.first().map(|kv| held(kv).1);
                 self.known[at] = found.as_ref().map_or(0, |held| held.modified);
-                read(key, answer.revision, found, !serializable)
+                read(key, response.revision, found, !serializable)
             }
             Err(error) => self.failed(&error, Vec::new()),
         }
@@ -223,8 +223,8 @@ impl Client {
                 .insert(key.clone(), (asked, lasts));
         }
         match self.store.put(put_request(&key, &value, granted.id)).await {
-            Ok(answer) => Seen::Wrote {
-                revision: answer.revision,
+            Ok(response) => Seen::Wrote {
+                revision: response.revision,
                 puts: vec![(key, value)],
                 deletes: Vec::new(),
                 expected: None,
@@ -234,7 +234,7 @@ impl Client {
     }
 }
 
-fn read(key: &str, revision: i64, found: Option<Held>, linearizable: bool) -> Seen {
+fn read(key: &str, revision: i64, found: Option<Latest>, linearizable: bool) -> Seen {
     Seen::Read {
         revision,
         key: key.to_owned(),

@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
-use super::history::{Held, Shared, Watched, held};
-use super::host::{Host, Life};
+use super::history::{Latest, Shared, Watched, held};
+use super::host::{Host, HostState};
 use super::libc_seam;
 use super::network::{MILLI, Net};
 use super::workload::{Client, watch};
@@ -93,7 +93,7 @@ impl World {
         number
     }
 
-    pub fn tell(&self, what: &str) {
+    pub fn trace(&self, what: &str) {
         if self.verbose {
             println!("{:9.3} {what}", self.net.now() as f64 / 1e9);
         }
@@ -124,25 +124,25 @@ impl World {
             if !host.retired && host.starts_at <= now {
                 self.net.reset(|from, to| from == at || to == at);
                 self.hosts[at].start(&self.history);
-                self.tell(&format!("{} starts", name(at)));
+                self.trace(&format!("{} starts", name(at)));
             }
             return;
         }
         let life = host.slot.lock().expect("nobody panicked with it").clone();
         match life {
-            Life::Starting => {}
-            Life::Serving(store) => {
+            HostState::Starting => {}
+            HostState::Serving(store) => {
                 if !host.busy {
                     host.busy = true;
                     self.start_clients(at, &store);
                 }
             }
-            Life::Over(why) => {
+            HostState::Over(why) => {
                 host.retired = true;
                 host.clear();
-                self.tell(&format!("{} is over: {why}", name(at)));
+                self.trace(&format!("{} is over: {why}", name(at)));
             }
-            Life::Stopped => host.clear(),
+            HostState::Stopped => host.clear(),
         }
     }
 
@@ -203,16 +203,16 @@ impl World {
         let Some(store) = host.store() else {
             return pending;
         };
-        let (work, answer) = (make(store), pending.clone());
+        let (work, response) = (make(store), pending.clone());
         host.spawn(async move {
             let done = work.await;
-            *answer.lock().expect("nobody panicked with it") = Some(done);
+            *response.lock().expect("nobody panicked with it") = Some(done);
         });
         pending
     }
 
     /// Lets time pass until a call is answered, at most so many milliseconds.
-    pub fn await_answer<T>(&mut self, pending: &Pending<T>, millis: u64) -> Option<T> {
+    pub fn await_response<T>(&mut self, pending: &Pending<T>, millis: u64) -> Option<T> {
         for _ in 0..millis {
             if let Some(done) = pending.lock().expect("nobody panicked with it").take() {
                 return Some(done);
@@ -222,13 +222,13 @@ impl World {
         None
     }
 
-    /// The cluster's members, as the cluster says; asks until one member can answer.
+    /// The cluster's members, as the cluster says; asks until one member can respond.
     pub fn members(&mut self, millis: u64) -> Option<Vec<Member>> {
         let until = self.net.now() + millis * MILLI;
         while self.net.now() < until {
             for at in self.serving() {
                 let pending = self.call(at, |store| async move { store.members(true).await });
-                if let Some(Ok(members)) = self.await_answer(&pending, 8_000) {
+                if let Some(Ok(members)) = self.await_response(&pending, 8_000) {
                     return Some(members);
                 }
             }
@@ -239,7 +239,7 @@ impl World {
 
     /// Everything works again; then all must come to agree. What does not is a violation.
     pub fn settle(&mut self) {
-        self.net.mend(false);
+        self.net.heal(false);
         self.net.lock().quality = super::network::Quality::GOOD;
         let now = self.net.now();
         for host in &mut self.hosts {
@@ -247,7 +247,7 @@ impl World {
             host.slowness = 1;
             host.starts_at = host.starts_at.min(now);
         }
-        self.tell("everything works again");
+        self.trace("everything works again");
         // Leases end, new members catch up.
         for _ in 0..6_000 {
             self.step();
@@ -261,7 +261,7 @@ impl World {
                 .history
                 .violation("no member answers in the end".to_owned());
         };
-        self.tell(&format!("in the end: {members:?}"));
+        self.trace(&format!("in the end: {members:?}"));
         for member in members.iter().filter(|member| !member.name.is_empty()) {
             self.check_member(member);
         }
@@ -304,15 +304,15 @@ impl World {
             };
             store.range(request).await
         });
-        let answer = match self.await_answer(&all, 20_000) {
-            Some(Ok(answer)) => answer,
+        let response = match self.await_response(&all, 20_000) {
+            Some(Ok(response)) => response,
             other => {
                 return self
                     .history
                     .violation(format!("{} in the end: {other:?}", member.name));
             }
         };
-        let read: BTreeMap<String, Held> = answer.kvs.iter().map(held).collect();
+        let read: BTreeMap<String, Latest> = response.kvs.iter().map(held).collect();
         let mut expected = BTreeMap::new();
         let mut history = self.history.lock();
         for (key, new) in history.log.values().flatten() {
@@ -322,10 +322,10 @@ impl World {
             };
         }
         let newest = history.log.keys().next_back().copied().unwrap_or(1);
-        if read != expected || answer.revision != newest {
+        if read != expected || response.revision != newest {
             history.violations.push(format!(
                 "{} holds {read:?} at {}, the log makes {expected:?} at {newest}",
-                member.name, answer.revision
+                member.name, response.revision
             ));
         }
     }
@@ -337,7 +337,7 @@ impl World {
                 continue;
             };
             let pending = self.call(at, |store| async move { store.hash_kv(0).await });
-            match self.await_answer(&pending, 20_000) {
+            match self.await_response(&pending, 20_000) {
                 Some(Ok(hash)) => {
                     hashes.insert(
                         member.name.clone(),

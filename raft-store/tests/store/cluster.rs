@@ -2,7 +2,7 @@
 
 mod lists;
 mod losses;
-mod room;
+mod low_disk;
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ async fn a_leader_cut_off_loses_and_repeats_nothing() {
     let cut_off = tokio::spawn(async move { try_put(&store, "cut", "x").await });
     let new = cluster.leader(Some(old)).await;
     put(cluster.member(new), "majority", "x").await;
-    cluster.switch.mend(&cluster.url(old));
+    cluster.switch.heal(&cluster.url(old));
     // The connection comes back before the request's time is over, so that it is decided.
     let outcome = within(cut_off).await.unwrap();
     let found = get(cluster.member(new), "cut").await;
@@ -150,7 +150,7 @@ async fn a_leader_without_a_quorum_knows_of_no_leader() {
     assert_eq!(cluster.member(leader).status().leader, None);
     let next = cluster.leader(Some(leader)).await;
     let id = cluster.member(next).status().member_id;
-    cluster.switch.mend(&url);
+    cluster.switch.heal(&url);
     within(leadership.wait_for(|now| now.leader == Some(id)))
         .await
         .unwrap();
@@ -336,7 +336,7 @@ async fn a_member_that_was_away_for_long_takes_over_the_whole_state() {
     cluster.close().await;
 }
 
-/// A CA, and the TLS files of members that it vouches for.
+/// A CA, and the TLS files of members that it has signed.
 fn tls_files(dir: &std::path::Path) -> PeerTls {
     let file = |name: &str, text: String| {
         let path = dir.join(name);
@@ -395,7 +395,7 @@ async fn members_know_each_other_by_their_certificates() {
     };
     let refused = within(Store::open(config)).await.unwrap_err().to_string();
     assert!(
-        refused.starts_with("none of the cluster's members answered"),
+        refused.starts_with("none of the cluster's members responded"),
         "{refused}"
     );
     for store in stores {

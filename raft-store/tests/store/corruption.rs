@@ -6,7 +6,7 @@ use raft_store::{AlarmKind, Error};
 
 use crate::harness::{Cluster, put, try_put, within};
 
-/// Changes a value in the state that lies in `path`, as a disk that errs might, with good checksums.
+/// Changes a value in the state that is in `path`, as a disk that errs might, with good checksums.
 fn damage(path: &Path, from: &[u8], to: &[u8]) {
     let mut options = rocksdb::Options::default();
     options.set_atomic_flush(true);

@@ -41,9 +41,9 @@ type Acknowledged = BTreeMap<String, i64>;
 
 async fn check(dir: &Path, acknowledged: &Acknowledged, what: &str) {
     let store = open(dir).await;
-    let answer = all(&store).await.expect("the range succeeds");
+    let response = all(&store).await.expect("the range succeeds");
     for (key, revision) in acknowledged {
-        let kv = answer.kvs.iter().find(|kv| kv.key == key.as_bytes());
+        let kv = response.kvs.iter().find(|kv| kv.key == key.as_bytes());
         let found = kv.map_or(0, |kv| kv.mod_revision);
         assert!(
             found >= *revision,
@@ -52,7 +52,7 @@ async fn check(dir: &Path, acknowledged: &Acknowledged, what: &str) {
     }
     store.hash_kv(0).await.expect("the history is whole");
     let next = put(&store, "after", b"x".to_vec()).await;
-    assert_eq!(next, answer.revision + 1, "{what}");
+    assert_eq!(next, response.revision + 1, "{what}");
     store.shutdown().await;
 }
 
@@ -213,12 +213,12 @@ async fn a_damaged_state_is_named_and_not_served() {
         let error = match Store::open(Config::new(&to)).await {
             Err(error) => error.to_string(),
             Ok(store) => {
-                let answer = all(&store).await;
+                let response = all(&store).await;
                 store.shutdown().await;
-                match answer {
+                match response {
                     // The damage is in another family: what is served is right.
-                    Ok(answer) => {
-                        assert_eq!(answer.kvs, expected);
+                    Ok(response) => {
+                        assert_eq!(response.kvs, expected);
                         continue;
                     }
                     Err(error) => {
@@ -253,18 +253,18 @@ async fn child(spec: &str) {
             value,
             ..Default::default()
         };
-        let Ok(answer) = store.put(request).await else {
+        let Ok(response) = store.put(request).await else {
             // The process is about to end.
             std::future::pending::<()>().await;
             unreachable!()
         };
-        let line = format!("acked {} {key}\n", answer.revision);
+        let line = format!("acked {} {key}\n", response.revision);
         let mut out = std::io::stdout().lock();
         out.write_all(line.as_bytes()).expect("the parent listens");
         drop(out);
         if kind == "clean" && n == 30 {
-            // Would wait for ever if the process went on.
-            let compacted = store.compact(answer.revision, true).await;
+            // Would wait forever if the process went on.
+            let compacted = store.compact(response.revision, true).await;
             unreachable!("nothing was cleaned: {compacted:?}");
         }
     }

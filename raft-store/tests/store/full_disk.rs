@@ -1,11 +1,10 @@
 //! Disks without bytes or inodes: small file systems in memory. Needs root.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use nix::fcntl::{FallocateFlags, fallocate};
 use raft_store::*;
 
 use crate::harness::*;
@@ -22,7 +21,6 @@ impl SmallDisk {
         mount.args(["-t", "tmpfs", "-o", "size=400m,nr_inodes=1000", "tmpfs"]);
         let mounted = mount.arg(dir.path()).status().unwrap();
         assert!(mounted.success(), "this test mounts, and needs root");
-        fs::create_dir(dir.path().join("filler")).unwrap();
         Self(dir)
     }
 
@@ -31,23 +29,15 @@ impl SmallDisk {
     }
 
     fn fill_bytes(&self) {
-        let mut options = File::options();
-        let file = options.create(true).append(true);
-        let file = file.open(self.path("filler/bytes")).unwrap();
-        for step in [16 << 20, 1 << 20, 4096] {
-            let end = || file.metadata().unwrap().len() as i64;
-            while fallocate(&file, FallocateFlags::empty(), end(), step).is_ok() {}
-        }
+        fill_disk::bytes(self.0.path()).unwrap();
     }
 
     fn fill_inodes(&self) {
-        let name = || self.path(&format!("filler/{}", rand::random::<u64>()));
-        while File::create(name()).is_ok() {}
+        fill_disk::inodes(self.0.path()).unwrap();
     }
 
     fn empty(&self) {
-        fs::remove_dir_all(self.path("filler")).unwrap();
-        fs::create_dir(self.path("filler")).unwrap();
+        fill_disk::undo(self.0.path()).unwrap();
     }
 }
 

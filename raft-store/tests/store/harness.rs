@@ -42,7 +42,7 @@ impl Switch {
         });
     }
 
-    pub fn mend(&self, url: &str) {
+    pub fn heal(&self, url: &str) {
         self.0.send_modify(|wires| {
             wires.cut.remove(url);
         });
@@ -343,7 +343,7 @@ pub async fn try_put(store: &Store, key: &str, value: &str) -> Result<i64, Error
         value: Bytes::from(value.to_owned()),
         ..Default::default()
     };
-    store.put(request).await.map(|answer| answer.revision)
+    store.put(request).await.map(|response| response.revision)
 }
 
 pub async fn put(store: &Store, key: &str, value: &str) -> i64 {
@@ -357,9 +357,9 @@ pub async fn get(store: &Store, key: &str) -> Option<(String, i64)> {
         range: KeyRange::single(Bytes::from(key.to_owned())),
         ..Default::default()
     };
-    let answer = within(store.range(request))
+    let response = within(store.range(request))
         .await
         .expect("the range succeeds");
-    let kv = answer.kvs.into_iter().next()?;
+    let kv = response.kvs.into_iter().next()?;
     Some((String::from_utf8(kv.value.to_vec()).unwrap(), kv.version))
 }

@@ -31,7 +31,7 @@ async fn child(dir: &str) {
                         .write_all(line.as_bytes())
                         .expect("the parent listens");
                     if client == 0 && n % 40 == 39 {
-                        // Compaction and its cleaning are under way when the process dies, too.
+                        // Compaction and its cleaning are in progress when the process dies, too.
                         let _ = store.compact(revision - 20, false).await;
                     }
                 }
@@ -108,9 +108,9 @@ async fn check(dir: &std::path::Path, acknowledged: &std::collections::BTreeMap<
         range: KeyRange::all(),
         ..Default::default()
     };
-    let answer = store.range(request).await.expect("the range succeeds");
+    let response = store.range(request).await.expect("the range succeeds");
     for (key, revision) in acknowledged {
-        let kv = answer
+        let kv = response
             .kvs
             .iter()
             .find(|kv| kv.key == key.as_bytes())
@@ -121,7 +121,7 @@ async fn check(dir: &std::path::Path, acknowledged: &std::collections::BTreeMap<
             kv.mod_revision
         );
     }
-    assert!(answer.revision >= acknowledged.values().copied().max().unwrap_or(0));
+    assert!(response.revision >= acknowledged.values().copied().max().unwrap_or(0));
     store.hash_kv(0).await.expect("the history is whole");
     store.shutdown().await;
 }

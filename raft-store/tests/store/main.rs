@@ -1,4 +1,4 @@
-//! The store from outside: real disks, threads and connections. One program for all: each more would compile openraft anew.
+//! The store from outside: real disks, threads and connections. One program for all: each more would compile openraft again.
 
 #![allow(clippy::unwrap_used)]
 

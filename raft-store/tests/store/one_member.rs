@@ -25,14 +25,14 @@ async fn put(store: &Store, key: &str, value: &str) -> i64 {
 
 async fn get(store: &Store, key: &str) -> Option<KeyValue> {
     let range = KeyRange::single(Bytes::from(key.to_owned()));
-    let answer = store
+    let response = store
         .range(RangeRequest {
             range,
             ..Default::default()
         })
         .await
         .expect("the range succeeds");
-    answer.kvs.into_iter().next()
+    response.kvs.into_iter().next()
 }
 
 async fn next(watcher: &mut Watcher) -> WatchBatch {
@@ -131,7 +131,7 @@ async fn what_was_written_is_there_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_writers_share_entries_and_each_gets_its_own_answer() {
+async fn many_writers_share_entries_and_each_gets_its_own_response() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let tasks: Vec<_> = (0..64)

@@ -91,7 +91,7 @@ async fn over_the_quota_writes_are_refused_until_disarmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compaction_gives_room_back_though_nobody_writes() {
+async fn a_compaction_frees_space_without_writes() {
     const VALUE_BYTES: usize = 4_000;
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
@@ -114,7 +114,7 @@ async fn a_compaction_gives_room_back_though_nobody_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_cluster_answers_nothing() {
+async fn a_corrupt_cluster_serves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     put(&store, "k", 1).await.unwrap();

@@ -153,7 +153,7 @@ async fn a_bumped_and_compacted_restore_is_newer_than_any_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_store_counts_as_refounded_until_it_is_founded_or_has_run() {
+async fn a_store_counts_as_restored_until_it_is_founded_or_has_run() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = (dir.path().join("old"), dir.path().join("backup"));
     let store = sample(&old).await;
@@ -161,8 +161,8 @@ async fn a_restored_store_counts_as_refounded_until_it_is_founded_or_has_run() {
     let old_id = store.status().cluster_id;
     store.shutdown().await;
     drop(store);
-    let refounded = |path: &Path| raft_store::StoppedMember::open_if_refounded(path).unwrap();
-    assert!(refounded(&old).is_none() && refounded(&dir.path().join("none")).is_none());
+    let restored = |path: &Path| raft_store::StoppedMember::open_if_restored(path).unwrap();
+    assert!(restored(&old).is_none() && restored(&dir.path().join("none")).is_none());
 
     let (ran, new) = (dir.path().join("ran"), dir.path().join("new"));
     restore(&file, &options(ran.clone())).unwrap();
@@ -170,12 +170,12 @@ async fn a_restored_store_counts_as_refounded_until_it_is_founded_or_has_run() {
     store.ready().await.unwrap();
     store.shutdown().await;
     drop(store);
-    assert!(refounded(&ran).is_none());
+    assert!(restored(&ran).is_none());
 
     restore(&file, &options(new.clone())).unwrap();
     // As after a crash before the rename.
-    drop(refounded(&new).unwrap());
-    let member = refounded(&new).unwrap();
+    drop(restored(&new).unwrap());
+    let member = restored(&new).unwrap();
     assert_eq!(member.predecessor().unwrap().unwrap().cluster_id, old_id);
     let cluster = raft_store::NewCluster {
         cluster_id: 7,
@@ -185,7 +185,7 @@ async fn a_restored_store_counts_as_refounded_until_it_is_founded_or_has_run() {
         puts: vec![("record".into(), "value".into())],
     };
     member.found(cluster).unwrap();
-    assert!(refounded(&new).is_none());
+    assert!(restored(&new).is_none());
     let member = raft_store::StoppedMember::open(&new).unwrap();
     assert_eq!(member.get(b"record").unwrap().unwrap(), "value");
     assert_eq!(member.predecessor().unwrap(), None);

@@ -1,34 +1,38 @@
-//! What transactions read: those that only do that, and how much an answer would be before anything is written.
+//! What transactions read: those that only do that, and how much a response would be before anything is written.
 
 use super::Path;
-use crate::mvcc::allowance::Allowance;
 use crate::mvcc::engine::Read;
-use crate::mvcc::{Failure, Horizon, range};
+use crate::mvcc::read_budget::ReadBudget;
+use crate::mvcc::{Failure, RevisionBounds, range};
 use crate::*;
 
 /// Runs a transaction that only reads.
 pub fn read_only(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &TxnRequest,
 ) -> Result<TxnResponse, Failure> {
-    let mut left = Allowance::of_reads();
+    let mut left = ReadBudget::of_reads();
     let path = Path::take(view, request, &mut left)?;
     run_read_only(view, horizon, request, &path, &mut left)
 }
 
-/// Bytes of the answer that a transaction would have on this state. Most read no more than a few keys, and are
+/// Bytes of the response that a transaction would have on this state. Most read no more than a few keys, and are
 /// not looked at.
 ///
 /// # Errors
 /// It is refused with `AnswerTooLarge` before it is proposed: nothing was changed.
-pub fn measure(view: &dyn Read, horizon: Horizon, request: &TxnRequest) -> Result<usize, Failure> {
+pub fn measure(
+    view: &dyn Read,
+    horizon: RevisionBounds,
+    request: &TxnRequest,
+) -> Result<usize, Failure> {
     if reads_little(request) {
         return Ok(0);
     }
     let mut left = match is_read_only(request) {
-        true => Allowance::of_reads(),
-        false => Allowance::of_write(),
+        true => ReadBudget::of_reads(),
+        false => ReadBudget::of_write(),
     };
     let path = Path::take(view, request, &mut left)?;
     measure_branch(view, horizon, path.branch(request), &path, &mut left)?;
@@ -54,10 +58,10 @@ fn reads_little(request: &TxnRequest) -> bool {
 
 fn measure_branch(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     ops: &[RequestOp],
     path: &Path,
-    left: &mut Allowance,
+    left: &mut ReadBudget,
 ) -> Result<(), Failure> {
     let mut nested = path.nested.iter();
     for op in ops {
@@ -79,10 +83,10 @@ fn measure_branch(
 
 fn run_read_only(
     view: &dyn Read,
-    horizon: Horizon,
+    horizon: RevisionBounds,
     request: &TxnRequest,
     path: &Path,
-    left: &mut Allowance,
+    left: &mut ReadBudget,
 ) -> Result<TxnResponse, Failure> {
     let mut nested = path.nested.iter();
     let mut responses = Vec::new();

@@ -1,4 +1,4 @@
-//! Who is told of a change of members, and when.
+//! Who is notified of a change of members, and when.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ fn learners(members: &[Member]) -> Vec<&[String]> {
     learners.map(|member| &*member.peer_urls).collect()
 }
 
-/// The answer to a change, the own list of the member that gave it, and every linearizable list show the change.
-async fn check_shown(cluster: &Cluster, asked: usize, answer: &[Member], expected: &[&[String]]) {
-    assert_eq!(learners(answer), expected, "the answer");
+/// The response to a change, the own list of the member that gave it, and every linearizable list show the change.
+async fn check_shown(cluster: &Cluster, asked: usize, response: &[Member], expected: &[&[String]]) {
+    assert_eq!(learners(response), expected, "the answer");
     let own = cluster.member(asked).members(false).await.unwrap();
     assert_eq!(learners(&own), expected, "the member that was asked");
     for at in cluster.running() {
@@ -28,7 +28,7 @@ async fn check_shown(cluster: &Cluster, asked: usize, answer: &[Member], expecte
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_change_that_was_answered_is_listed() {
+async fn an_acknowledged_change_is_listed() {
     for size in [1, 3] {
         let cluster = Cluster::found(size).await;
         let (first, second) = ([free_url()], [free_url()]);
@@ -48,7 +48,11 @@ async fn a_change_that_was_answered_is_listed() {
 }
 
 /// Breaks the link of the asked follower when the leader next writes to it, which it does to make the change.
-async fn with_lost_answer<T>(cluster: &Cluster, asked: usize, call: impl Future<Output = T>) -> T {
+async fn with_lost_response<T>(
+    cluster: &Cluster,
+    asked: usize,
+    call: impl Future<Output = T>,
+) -> T {
     // The link is up, and the follower knows of every earlier change.
     within(cluster.member(asked).members(true)).await.unwrap();
     let url = cluster.url(asked);
@@ -56,23 +60,23 @@ async fn with_lost_answer<T>(cluster: &Cluster, asked: usize, call: impl Future<
     let outage = async {
         cluster.switch.until_cut(&url).await;
         tokio::time::sleep(OUTAGE).await;
-        cluster.switch.mend(&url);
+        cluster.switch.heal(&url);
     };
     within(async { tokio::join!(call, outage).0 }).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_whose_answer_was_lost_is_not_refused() {
+async fn a_change_whose_response_was_lost_is_not_refused() {
     let mut cluster = Cluster::found(3).await;
     let leader = cluster.leader(None).await;
     let asked = (leader + 1) % 3;
     let store = cluster.member(asked).clone();
     let (first, url) = ([free_url()], [free_url()]);
 
-    let added = with_lost_answer(&cluster, asked, store.member_add(first.to_vec(), true));
+    let added = with_lost_response(&cluster, asked, store.member_add(first.to_vec(), true));
     let (added, all) = added.await.unwrap();
     assert_eq!(learners(&all), [&first]);
-    let all = with_lost_answer(&cluster, asked, store.member_update(added.id, url.to_vec()));
+    let all = with_lost_response(&cluster, asked, store.member_update(added.id, url.to_vec()));
     assert_eq!(learners(&all.await.unwrap()), [&url]);
 
     let members = (0..3)
@@ -83,19 +87,19 @@ async fn a_change_whose_answer_was_lost_is_not_refused() {
     within(cluster.member(at).ready()).await.unwrap();
     let promoted = async {
         loop {
-            match with_lost_answer(&cluster, asked, store.member_promote(added.id)).await {
+            match with_lost_response(&cluster, asked, store.member_promote(added.id)).await {
                 Err(Error::LearnerNotReady) => {}
-                answer => return answer,
+                response => return response,
             }
         }
     };
     assert!(learners(&within(promoted).await.unwrap()).is_empty());
-    let again = with_lost_answer(&cluster, asked, store.member_promote(added.id));
+    let again = with_lost_response(&cluster, asked, store.member_promote(added.id));
     assert_eq!(again.await.unwrap_err(), Error::MemberNotLearner);
 
-    let all = with_lost_answer(&cluster, asked, store.member_remove(added.id));
+    let all = with_lost_response(&cluster, asked, store.member_remove(added.id));
     assert_eq!(all.await.unwrap().len(), 3);
-    let again = with_lost_answer(&cluster, asked, store.member_remove(added.id));
+    let again = with_lost_response(&cluster, asked, store.member_remove(added.id));
     assert_eq!(again.await.unwrap_err(), Error::MemberNotFound);
     cluster.members[at] = None;
     cluster.close().await;

@@ -76,7 +76,7 @@ const WRITES: usize = 120;
 const VALUE_BYTES: usize = 64 * 1024;
 
 /// The link breaks in the middle of the state: what has arrived is not sent again, and a watch through the member that
-/// takes it over is told every event once.
+/// installs it gets every event once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broken_transfer_of_the_state_goes_on_where_it_broke() {
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;
@@ -100,16 +100,16 @@ async fn a_broken_transfer_of_the_state_goes_on_where_it_broke() {
     let whole = (WRITES * VALUE_BYTES) as u64;
 
     cluster.switch.cut_after(&url, whole / 2);
-    cluster.switch.mend(&url);
+    cluster.switch.heal(&url);
     cluster.switch.until_cut(&url).await;
     let before = cluster.switch.sent(&url);
-    cluster.switch.mend(&url);
+    cluster.switch.heal(&url);
     let mut applied = cluster.member(away).applied();
     within(applied.wait_for(|applied| *applied >= newest))
         .await
         .unwrap();
     let rest = cluster.switch.sent(&url) - before;
-    // What was under way when it broke is sent again: some blocks.
+    // What was in progress when it broke is sent again: some blocks.
     assert!(
         (whole / 4..whole * 3 / 4).contains(&rest),
         "{rest} of {whole} bytes were sent after the break"

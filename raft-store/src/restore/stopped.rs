@@ -15,7 +15,7 @@ use crate::command::Command;
 use crate::data_dir::{DataDir, Identity};
 use crate::engine::Engine;
 use crate::log::{LogStorage, Offline};
-use crate::mvcc::apply::{Answer, Effects, Mvcc};
+use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::{alarm, range};
 use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied, log_id};
@@ -60,7 +60,7 @@ pub struct StoppedMember {
     membership: Membership,
     last: LogId,
     term: u64,
-    // After the engine, which lies in it.
+    // After the engine, which is in it.
     data_dir: DataDir,
 }
 
@@ -93,23 +93,23 @@ impl StoppedMember {
     /// Opens the data only if a restore or a forced new cluster made them a cluster of one that has never run.
     ///
     /// Other data are only read, so this works on a full disk. What is wrong with them is left for [`crate::Store::open`] to say.
-    pub fn open_if_refounded(path: &Path) -> Result<Option<Self>, RestoreError> {
+    pub fn open_if_restored(path: &Path) -> Result<Option<Self>, RestoreError> {
         let Ok(Some(data_dir)) = DataDir::open_existing(path) else {
             return Ok(None);
         };
         let own = data_dir.identity.member_id;
-        let is_refounded = |members: &Membership| {
+        let is_restored = |members: &Membership| {
             let mut ids = members.nodes().map(|(id, info)| (*id, info.incarnation));
             ids.next() == Some((own, 0)) && ids.next().is_none()
         };
         let flushed =
             Engine::open_read_only(&data_dir.state()).and_then(|state| load_applied(&state));
-        if !flushed.is_ok_and(|(_, stored)| is_refounded(stored.membership())) {
+        if !flushed.is_ok_and(|(_, stored)| is_restored(stored.membership())) {
             return Ok(None);
         }
         drop(data_dir);
         // The log may know better.
-        Ok(Some(Self::open(path)?).filter(|member| is_refounded(&member.membership)))
+        Ok(Some(Self::open(path)?).filter(|member| is_restored(&member.membership)))
     }
 
     pub fn cluster_id(&self) -> u64 {
@@ -242,7 +242,7 @@ fn unexpected(error: impl std::fmt::Display) -> EngineError {
     EngineError::Io(error.to_string())
 }
 
-/// The inner error is the command's refusal.
+/// The inner error is the command's rejection.
 fn apply(
     mvcc: &mut Mvcc,
     engine: &Engine,
@@ -251,7 +251,7 @@ fn apply(
     command: Command,
 ) -> Result<Result<(), crate::Error>, EngineError> {
     let effects = &mut Effects::default();
-    let outcome = mvcc.apply(engine, writes, effects, term, command, Answer::Unwanted)?;
+    let outcome = mvcc.apply(engine, writes, effects, term, command, Respond::Unwanted)?;
     Ok(outcome.map(drop))
 }
 
@@ -268,7 +268,7 @@ fn replay(engine: &Engine, log: &mut Offline) -> io::Result<(LogId, Membership)>
             Payload::Normal(proposal) => {
                 for command in proposal.into_batch().commands {
                     let term = entry.log_id.leader_id.term;
-                    // Refusals are answers, too.
+                    // A rejected command has been applied, too.
                     let _ = apply(&mut mvcc, engine, &mut writes, term, command).map_err(failed)?;
                 }
                 mvcc.save(&mut writes);
@@ -280,6 +280,6 @@ fn replay(engine: &Engine, log: &mut Offline) -> io::Result<(LogId, Membership)>
         }
         Ok(())
     })?;
-    let last = last.ok_or_else(|| io::Error::other("the member holds no state"))?;
+    let last = last.ok_or_else(|| io::Error::other("the member has no state"))?;
     Ok((last, members))
 }

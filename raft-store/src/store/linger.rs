@@ -1,4 +1,4 @@
-//! When to wait a moment for the next commands, so that they share one entry.
+//! Proposal batching: when to linger a moment for the next commands, so that they share one entry.
 //!
 //! Clients that write as soon as they are answered come back together when they were answered together, but not in the same
 //! instant. The only voter would begin an entry with the first of them and let all others wait for the disk; and it spends
@@ -17,8 +17,8 @@ use crate::limits;
 
 /// What is hoped for, and how often that was in vain.
 #[derive(Debug, Default)]
-struct Gather {
-    hope: Option<Hope>,
+struct Linger {
+    hope: Option<Expectation>,
     /// Occasions to let pass before the next try.
     pass: u32,
     /// Tries in a row in which too few came.
@@ -27,7 +27,7 @@ struct Gather {
 
 /// That those who were answered come back.
 #[derive(Clone, Copy, Debug)]
-struct Hope {
+struct Expectation {
     /// Commands with which all are there.
     all: usize,
     /// When they were answered.
@@ -43,7 +43,7 @@ enum Decision {
     WaitOn,
 }
 
-impl Gather {
+impl Linger {
     /// Commands were answered together while others wait.
     fn answered(&mut self, answered: usize, waiting: usize, now: Instant) {
         let all = answered + waiting;
@@ -53,7 +53,7 @@ impl Gather {
             self.pass = 1 << limits::GATHERING_PAUSE_LOG2;
             return;
         }
-        self.hope = Some(Hope {
+        self.hope = Some(Expectation {
             all,
             since: now,
             had: None,
@@ -105,15 +105,15 @@ impl Gather {
 }
 
 /// Decides, and keeps the time.
-pub struct Gathering {
-    gather: Gather,
+pub struct LingerTimer {
+    gather: Linger,
     timer: Timer,
 }
 
-impl Gathering {
+impl LingerTimer {
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            gather: Gather::default(),
+            gather: Linger::default(),
             timer: Timer::new()?,
         })
     }
@@ -131,7 +131,7 @@ impl Gathering {
             Decision::BeginToWait => match self.timer.set(limits::GATHERING_TIME) {
                 Ok(()) => true,
                 Err(error) => {
-                    tracing::warn!(%error, "the timer for gathering commands was not set");
+                    tracing::warn!(%error, "failed to set the proposal batching timer");
                     self.gather.hope = None;
                     false
                 }
@@ -142,7 +142,7 @@ impl Gathering {
     /// Waits until the time to wait is over.
     pub async fn time(&self) {
         if let Err(error) = self.timer.rings().await {
-            tracing::warn!(%error, "the timer for gathering commands failed");
+            tracing::warn!(%error, "the proposal batching timer failed");
         }
     }
 
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn who_was_answered_together_is_taken_together() {
-        let (mut gather, now) = (Gather::default(), Instant::now());
+        let (mut gather, now) = (Linger::default(), Instant::now());
         assert_eq!(gather.decide(1, now), Decision::Take, "nobody was answered");
         gather.answered(10, 0, now);
         assert_eq!(gather.decide(0, now), Decision::Take);
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_what_will_not_come() {
-        let (mut gather, now) = (Gather::default(), Instant::now());
+        let (mut gather, now) = (Linger::default(), Instant::now());
         gather.answered(1, 0, now);
         assert_eq!(gather.decide(1, now), Decision::Take, "a lone client");
         gather.answered(10, 0, now);
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn it_is_tried_less_often_where_they_do_not_come() {
-        let (mut gather, now) = (Gather::default(), Instant::now());
+        let (mut gather, now) = (Linger::default(), Instant::now());
         let mut tries = |came: usize| {
             let mut tried = 0;
             for _ in 0..100 {

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 
 use super::frame::{Frame, Kind};
-use super::greeting::Hello;
+use super::handshake::Hello;
 use crate::command::Batch;
 use crate::raft::{Entry, Payload, TypeConfig, Vote, log_id};
 
-/// Reads foreign bytes as a stream of frames; whether all of it was taken.
+/// Reads arbitrary bytes as a stream of frames; whether all of it was taken.
 pub fn decode_foreign_frame(data: &[u8]) -> bool {
     let mut stream = data;
     loop {

@@ -1,4 +1,4 @@
-//! Follows Raft: who leads, who the members are.
+//! Observes Raft's state: the current leader and the membership.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,24 +11,24 @@ use tokio::time::Instant;
 
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
-use crate::peer::{Peers, Refusal};
+use crate::peer::{Peers, Rejection};
 use crate::{Leadership, OpenError};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
-/// What apply tells.
-pub struct Followed {
+/// What apply publishes.
+pub struct ApplyWatches {
     /// Term of the newest applied entry.
     pub term: watch::Receiver<u64>,
     /// Its index.
     pub index: watch::Receiver<u64>,
-    /// Members that were removed for good.
+    /// Members that were removed permanently.
     pub removed: watch::Receiver<BTreeSet<u64>>,
 }
 
-impl Followed {
-    /// Tells the peers who the members are, from the log: the metrics do not know it yet when Raft has just started.
+impl ApplyWatches {
+    /// Passes the membership from the log to the peer transport: Raft's metrics do not have it yet right after a start.
     pub async fn set_members(&self, raft: &Raft, peers: &Peers) -> Result<(), OpenError> {
         let members = raft
             .with_raft_state(|state| state.membership_state.effective().membership().clone())
@@ -54,13 +54,13 @@ fn set_members(raft: &Raft, peers: &Peers, removed: &watch::Receiver<BTreeSet<u6
     }
     let removed = removed.borrow().clone();
     if removed.contains(&peers.me.member) {
-        peers.exclude(Refusal::Removed);
+        peers.exclude(Rejection::Removed);
     }
     peers.set_members(metrics.membership_config.membership(), removed);
 }
 
 /// Keeps the peers' addresses as the members say, from the moment a change is in the log.
-pub async fn follow_members(
+pub async fn watch_members(
     raft: &Raft,
     peers: &Peers,
     mut removed: watch::Receiver<BTreeSet<u64>>,
@@ -133,10 +133,10 @@ fn since_heard(heard: Instant, limit: Duration) -> Contact {
     }
 }
 
-/// Tells who leads. This member counts as leader once it has applied an entry of its own term. One that no quorum has
+/// Publishes the leader. This member counts as leader once it has applied an entry of its own term. One that no quorum has
 /// answered for `limit` knows of no leader, for another may lead by now; and neither does one that has not heard of its
 /// leader for so long: Raft itself names that one until there is another.
-pub async fn follow_leadership(
+pub async fn watch_leadership(
     raft: &Raft,
     applied_term: &mut watch::Receiver<u64>,
     mut heard: watch::Receiver<Instant>,
@@ -145,7 +145,7 @@ pub async fn follow_leadership(
     limit: Duration,
 ) {
     let mut metrics = raft.server_metrics();
-    let mut answers = raft.data_metrics();
+    let mut responses = raft.data_metrics();
     // Who leads in which term, whether that is this member, and since when.
     let mut led = ((0, None, false), Instant::now());
     loop {
@@ -155,7 +155,7 @@ pub async fn follow_leadership(
             led = (by, Instant::now());
         }
         let contact_is = if others.vote {
-            answers.borrow_and_update();
+            responses.borrow_and_update();
             contact(raft, led.1, limit)
         } else if now.leader.is_some() && !others.leads {
             since_heard(led.1.max(*heard.borrow_and_update()), limit)
@@ -169,10 +169,10 @@ pub async fn follow_leadership(
         let before = *leadership.borrow();
         let changed = leadership.send_if_modified(|current| std::mem::replace(current, now) != now);
         if changed && now.is_leader {
-            tracing::info!(term = now.term, "this member leads");
+            tracing::info!(term = now.term, "this member became the Raft leader");
         } else if changed && before.leader != now.leader {
             let leader = now.leader.map(|leader| format!("{leader:x}"));
-            tracing::info!(term = now.term, leader, "the leader changed");
+            tracing::info!(term = now.term, leader, "the Raft leader changed");
         }
         let look = match contact_is {
             Contact::Until(at) => at,
@@ -181,7 +181,7 @@ pub async fn follow_leadership(
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
             changed = applied_term.changed() => if changed.is_err() { return },
-            changed = answers.changed(), if contact_is == Contact::Lost => if changed.is_err() { return },
+            changed = responses.changed(), if contact_is == Contact::Lost => if changed.is_err() { return },
             changed = heard.changed(), if contact_is == Contact::Lost => if changed.is_err() { return },
             () = until(look), if look.is_some() => {}
         }

@@ -1,4 +1,4 @@
-//! The greeting that opens a connection: who calls whom, in which cluster, by which protocol. Pure.
+//! The handshake that opens a connection: who calls whom, in which cluster, by which protocol. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ pub const PROTOCOL: u32 = 1;
 
 /// Who this member is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Me {
+pub struct LocalMember {
     pub cluster: u64,
     pub member: u64,
     /// Of this member's data directory.
@@ -29,7 +29,7 @@ pub struct Hello {
 
 impl Hello {
     /// To a member whose id is known.
-    pub fn to_member(me: Me, to: u64, to_incarnation: u64) -> Self {
+    pub fn to_member(me: LocalMember, to: u64, to_incarnation: u64) -> Self {
         Self {
             protocol: PROTOCOL,
             cluster: me.cluster,
@@ -56,7 +56,7 @@ impl Hello {
 
 /// Why a caller is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("the member speaks peer protocol {theirs}, the caller {yours}")]
     Protocol { theirs: u32, yours: u32 },
     #[error("the member belongs to cluster {theirs:x}, the caller to {yours:x}")]
@@ -66,27 +66,27 @@ pub enum Refusal {
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     #[error(
-        "the member's data was lost and made anew under its old id; remove the member and add it again"
+        "the member's data was lost and recreated under its old id; remove the member and add it again"
     )]
     CallerWiped,
     #[error(
-        "the called member's data was lost and made anew under its old id; remove the member and add it again"
+        "the called member's data was lost and recreated under its old id; remove the member and add it again"
     )]
     CalledWiped,
-    #[error("the member does not run yet")]
+    #[error("the member is not running yet")]
     NotReady,
 }
 
-impl Refusal {
+impl Rejection {
     /// Whether the caller can never be a member again.
     pub fn is_final(&self) -> bool {
-        matches!(self, Refusal::Removed | Refusal::CallerWiped)
+        matches!(self, Rejection::Removed | Rejection::CallerWiped)
     }
 }
 
 /// The members as this one knows them.
 #[derive(Clone, Debug, Default)]
-pub struct Roster {
+pub struct KnownMembers {
     /// Incarnation of each member, 0 while unknown.
     pub incarnations: BTreeMap<u64, u64>,
     /// Ids that were members once and never will be again.
@@ -94,9 +94,9 @@ pub struct Roster {
 }
 
 /// Decides over a caller.
-pub fn check(me: Me, roster: &Roster, hello: &Hello) -> Result<(), Refusal> {
+pub fn check(me: LocalMember, roster: &KnownMembers, hello: &Hello) -> Result<(), Rejection> {
     if hello.protocol != PROTOCOL {
-        return Err(Refusal::Protocol {
+        return Err(Rejection::Protocol {
             theirs: PROTOCOL,
             yours: hello.protocol,
         });
@@ -105,27 +105,27 @@ pub fn check(me: Me, roster: &Roster, hello: &Hello) -> Result<(), Refusal> {
         return Ok(());
     }
     if hello.cluster != me.cluster {
-        return Err(Refusal::Cluster {
+        return Err(Rejection::Cluster {
             theirs: me.cluster,
             yours: hello.cluster,
         });
     }
     if hello.to != me.member {
-        return Err(Refusal::Member {
+        return Err(Rejection::Member {
             theirs: me.member,
             wanted: hello.to,
         });
     }
     if roster.removed.contains(&hello.from) {
-        return Err(Refusal::Removed);
+        return Err(Rejection::Removed);
     }
     let differ = |known: u64, told: u64| known != 0 && told != 0 && known != told;
     let known = roster.incarnations.get(&hello.from).copied().unwrap_or(0);
     if differ(known, hello.from_incarnation) {
-        return Err(Refusal::CallerWiped);
+        return Err(Rejection::CallerWiped);
     }
     if differ(hello.to_incarnation, me.incarnation) {
-        return Err(Refusal::CalledWiped);
+        return Err(Rejection::CalledWiped);
     }
     Ok(())
 }
@@ -136,17 +136,17 @@ mod tests {
 
     #[test]
     fn only_who_belongs_here_is_let_in() {
-        let me = Me {
+        let me = LocalMember {
             cluster: 1,
             member: 2,
             incarnation: 20,
         };
-        let roster = Roster {
+        let roster = KnownMembers {
             incarnations: BTreeMap::from([(2, 20), (3, 30), (4, 0)]),
             removed: BTreeSet::from([9]),
         };
         let check = |change: &dyn Fn(&mut Hello), expect: &str| {
-            let caller = Me {
+            let caller = LocalMember {
                 cluster: 1,
                 member: 3,
                 incarnation: 30,
@@ -154,7 +154,8 @@ mod tests {
             let mut hello = Hello::to_member(caller, 2, 20);
             change(&mut hello);
             let found = super::check(me, &roster, &hello);
-            let found = found.map_or_else(|refusal| refusal.to_string(), |()| "let in".to_owned());
+            let found =
+                found.map_or_else(|rejection| rejection.to_string(), |()| "let in".to_owned());
             assert!(found.contains(expect), "{hello:?}: {found}");
         };
         check(&|_| {}, "let in");

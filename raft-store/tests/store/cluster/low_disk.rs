@@ -8,7 +8,7 @@ use crate::harness::*;
 const RESERVE_BYTES: u64 = u64::MAX / 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_room_hands_over_to_a_member_that_lives() {
+async fn a_leader_without_space_transfers_to_a_live_member() {
     let mut cluster = Cluster::found(3).await;
     let id = |cluster: &Cluster, at: usize| cluster.member(at).status().member_id;
     let mut members = [0, 1, 2];

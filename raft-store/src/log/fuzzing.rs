@@ -1,14 +1,14 @@
-//! What the fuzzer feeds to the log: whole segments, in a folder as a start finds them.
+//! What the fuzzer feeds to the log: whole segments, in a directory as a start finds them.
 
 use std::path::Path;
 
-use super::record::{HEADER, Record, is_record, seal};
+use super::record::{HEADER, Record, finish_header, is_record};
 use super::recover::{Recovered, recover};
 use super::segment::Directory;
 use crate::command::Batch;
 use crate::raft::{Entry, Payload, Vote, log_id};
 
-/// Reads a log that lies there; whether it was taken. What was recovered once is recovered again.
+/// Reads a log that is there; whether it was taken. What was recovered once is recovered again.
 pub fn recover_foreign(folder: &Path, member: u64) -> bool {
     let start = || {
         let directory = Directory::open(folder.to_owned(), 4096);
@@ -28,7 +28,7 @@ pub fn recover_foreign(folder: &Path, member: u64) -> bool {
 }
 
 /// Makes the checksums of all records right.
-pub fn reseal(segment: &mut [u8], number: u64) {
+pub fn fix_checksums(segment: &mut [u8], number: u64) {
     let mut at = 0;
     while let Some(record) = segment.get_mut(at..).filter(|rest| rest.len() >= HEADER) {
         let word = |at: usize| <[u8; 4]>::try_from(&record[at..at + 4]).expect("four bytes");
@@ -36,7 +36,7 @@ pub fn reseal(segment: &mut [u8], number: u64) {
         at += match is_record(word(0)) && HEADER + payload <= record.len() {
             true => {
                 let synced = <[u8; 8]>::try_from(&record[16..24]).expect("eight bytes");
-                seal(record, number, u64::from_le_bytes(synced))
+                finish_header(record, number, u64::from_le_bytes(synced))
             }
             false => 8,
         };
@@ -74,7 +74,7 @@ fn segment(number: u64, records: &[Record]) -> Vec<u8> {
     for record in records {
         let start = out.len();
         record.encode(&mut out);
-        seal(&mut out[start..], number, 0);
+        finish_header(&mut out[start..], number, 0);
     }
     // Zeros that were written before the segment was used.
     out.resize(out.len() + 64, 0);

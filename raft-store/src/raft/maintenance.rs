@@ -1,4 +1,4 @@
-//! What a member does by itself: it tells its name, promotes who has caught up, and keeps its log short.
+//! A member's background duties: publishing its attributes, promoting learners that have caught up, and purging its log.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u6
     }
 }
 
-/// Tells the others this member's name and client URLs, and how its data is told from other data under its id.
+/// Publishes this member's name and client URLs, and what distinguishes its data from other data under its id.
 pub async fn publish(
     raft: &Raft,
     peers: &Arc<Peers>,
@@ -105,14 +105,16 @@ pub async fn publish(
             }
             let now = *leadership.borrow_and_update();
             if info.incarnation != 0 && info.incarnation != peers.me.incarnation {
-                peers.exclude(crate::peer::Refusal::CallerWiped);
+                peers.exclude(crate::peer::Rejection::CallerWiped);
             }
             if now.leader.is_some() {
                 let timeout = config.request_timeout();
                 match ask_leader(raft, peers, reconfigure, now, &change, timeout).await {
                     Ok(_) => {}
                     Err(Error::Stopped) => return,
-                    Err(error) => tracing::debug!(%error, "this member is not made known yet"),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to publish this member's attributes; retrying")
+                    }
                 }
                 tokio::select! {
                     () = tokio::time::sleep(config.heartbeat) => {}
@@ -150,11 +152,11 @@ async fn ask_everyone(raft: &Raft, peers: &Arc<Peers>, config: &Config, change: 
     let asked = others.map(|id| {
         let (link, body) = (peers.link(id), body.clone());
         async move {
-            let answer = link
+            let response = link
                 .call(Kind::ChangeMembers, body.into(), config.election_timeout)
                 .await;
-            if let Err(error) = answer {
-                tracing::debug!(member = format_args!("{id:x}"), %error, "it does not take the new address");
+            if let Err(error) = response {
+                tracing::debug!(member = format_args!("{id:x}"), %error, "a peer did not accept this member's new peer URLs");
             }
         }
     });
@@ -183,9 +185,9 @@ pub async fn take_care(raft: &Raft, reconfigure: &Reconfigure, pace: Duration) {
             continue;
         }
         if let Err(error) = attend(raft, reconfigure).await {
-            tracing::debug!(%error, "the members could not be changed now");
+            tracing::debug!(%error, "membership change failed; retrying");
         }
-        // A follower's progress is told with every batch: to look now and then is enough.
+        // A follower's progress is reported with every batch: polling is enough.
         tokio::time::sleep(pace).await;
     }
 }
@@ -197,7 +199,7 @@ async fn attend(raft: &Raft, reconfigure: &Reconfigure) -> Result<(), Error> {
     if let Some(id) = next_promotion(&membership, &facts) {
         tracing::info!(
             member = format_args!("{id:x}"),
-            "a new member has caught up: it becomes a voter"
+            "promoting a learner that has caught up"
         );
         reconfigure
             .step(raft, Step::AddVoterIds([id].into()))

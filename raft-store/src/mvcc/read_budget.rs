@@ -1,23 +1,23 @@
-//! What the answers of one transaction may take: it can read the same keys any number of times.
+//! What the responses of one transaction may take: it can read the same keys any number of times.
 //!
-//! A member counts for itself, and only for callers that wait for the answer: the state never depends on it.
+//! A member counts for itself, and only for callers that wait for the response: the state never depends on it.
 
 use crate::{KeyValue, limits};
 
 /// Bytes that may still be met and kept. The default is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Allowance {
-    /// Of the answer.
+pub struct ReadBudget {
+    /// Of the response.
     keeps: usize,
     /// Read on the way, wanted or not.
     meets: usize,
     exceeded: bool,
 }
 
-/// What a key takes in an answer beside its name and value, bytes.
+/// What a key takes in a response beside its name and value, bytes.
 const OVERHEAD: usize = size_of::<KeyValue>();
 
-impl Default for Allowance {
+impl Default for ReadBudget {
     fn default() -> Self {
         Self {
             keeps: usize::MAX,
@@ -27,7 +27,7 @@ impl Default for Allowance {
     }
 }
 
-impl Allowance {
+impl ReadBudget {
     /// Of one piece of a range.
     pub fn of_piece(bytes: usize) -> Self {
         Self {
@@ -39,7 +39,7 @@ impl Allowance {
     /// Of a transaction that only reads.
     pub fn of_reads() -> Self {
         Self {
-            keeps: limits::MAX_TXN_ANSWER_BYTES,
+            keeps: limits::MAX_TXN_RESPONSE_BYTES,
             ..Self::default()
         }
     }
@@ -47,7 +47,7 @@ impl Allowance {
     /// Of one that also writes: all others wait while it reads.
     pub fn of_write() -> Self {
         Self {
-            keeps: limits::MAX_TXN_ANSWER_BYTES,
+            keeps: limits::MAX_TXN_RESPONSE_BYTES,
             meets: limits::MAX_TXN_READ_BYTES,
             exceeded: false,
         }
@@ -58,7 +58,7 @@ impl Allowance {
         take(&mut self.meets, bytes, &mut self.exceeded);
     }
 
-    /// A key with its value, of so many bytes, is part of the answer.
+    /// A key with its value, of so many bytes, is part of the response.
     pub fn keep(&mut self, bytes: usize) {
         take(&mut self.keeps, OVERHEAD + bytes, &mut self.exceeded);
     }
@@ -68,9 +68,9 @@ impl Allowance {
         self.exceeded
     }
 
-    /// Bytes of the answer so far.
+    /// Bytes of the response so far.
     pub fn kept(&self) -> usize {
-        limits::MAX_TXN_ANSWER_BYTES.saturating_sub(self.keeps)
+        limits::MAX_TXN_RESPONSE_BYTES.saturating_sub(self.keeps)
     }
 }
 

@@ -35,7 +35,7 @@ pub fn sample_file() -> Vec<u8> {
 }
 
 /// Makes the checksums of all blocks that are whole right, and that of the file behind them.
-pub fn reseal(file: &mut Vec<u8>) {
+pub fn fix_checksums(file: &mut Vec<u8>) {
     let mut at = MAGIC.len();
     while let Some(raw) = file.get(at..).and_then(<[u8]>::first_chunk::<BLOCK_HEADER>) {
         let (kind, len, _) = format::parse_block_header(raw);

@@ -1,4 +1,4 @@
-//! A transaction of 2 KB whose ranges answer gigabytes: it is refused, and a log that holds one is replayed in little memory.
+//! A transaction of 2 KB whose ranges return gigabytes: it is refused, and a log that holds one is replayed in little memory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -102,16 +102,16 @@ async fn a_log_with_a_transaction_that_reads_much_is_replayed() {
         assert_eq!(refused, Err(Error::AnswerTooLarge));
     }
     assert_eq!(store.revision(), revision, "nothing was changed");
-    let answer = store.txn(TxnRequest {
+    let response = store.txn(TxnRequest {
         success: vec![RequestOp::Put(put("taken", 1)), everything()],
         ..Default::default()
     });
-    let answer = answer.await.unwrap();
-    let ResponseOp::Range(all) = &answer.responses[1] else {
+    let response = response.await.unwrap();
+    let ResponseOp::Range(all) = &response.responses[1] else {
         panic!("another answer")
     };
     assert_eq!(all.kvs.len(), KEYS);
-    drop(answer);
+    drop(response);
     store.shutdown().await;
     drop(store);
 
@@ -127,7 +127,7 @@ async fn a_log_with_a_transaction_that_reads_much_is_replayed() {
     };
     assert_eq!(store.range(request).await.unwrap().count, 1);
     assert_eq!(store.revision(), revision + 2);
-    // Other tests of the process take some, too: the answers would be 4.6 GB.
+    // Other tests of the process take some, too: the responses would be 4.6 GB.
     let took = peak_bytes().saturating_sub(before);
     assert!(took < 1 << 30, "{took} bytes");
     store.shutdown().await;

@@ -1,5 +1,7 @@
 //! Streams of clients that want a leader (`WithRequireLeader`) end once there has been none for too long, whichever method
 //! they are of. Knows frames, not what is in them.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/interceptor.go`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,14 +15,14 @@ use tonic::body::Body as GrpcBody;
 
 use crate::front::Front;
 
-/// An answer's body that ends with an error when the leader is lost.
-pub(crate) struct WhileLed {
+/// A response's body that ends with an error when the leader is lost.
+pub(crate) struct RequireLeader {
     body: GrpcBody,
     /// None once the stream was ended for it.
     lost: Option<BoxFuture<'static, Status>>,
 }
 
-impl WhileLed {
+impl RequireLeader {
     pub fn new(body: GrpcBody, front: Front) -> Self {
         let lost = async move { front.leader_lost().await }.boxed();
         Self {
@@ -30,7 +32,7 @@ impl WhileLed {
     }
 }
 
-impl Body for WhileLed {
+impl Body for RequireLeader {
     type Data = Bytes;
     type Error = Status;
 

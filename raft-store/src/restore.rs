@@ -1,7 +1,9 @@
-//! Founding a cluster anew from old data, offline: from a snapshot file, or from what one surviving member has.
+//! Offline restore: creates a new cluster from a snapshot file, or from one surviving member's data (`--force-new-cluster`).
 //!
 //! Cluster and members get new ids, so that no member of the old cluster can join or be joined. Everything is built
 //! aside and put in place by one rename: a crash leaves what was there before, or all of the new.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/bootstrap.go`.
 
 mod stopped;
 
@@ -26,7 +28,7 @@ use crate::{SnapshotStatus, limits};
 
 pub use stopped::{NewCluster, Predecessor, StoppedMember, force_new_cluster};
 
-/// Why a cluster could not be founded anew.
+/// Why a restore or a forced new cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(transparent)]
@@ -53,7 +55,7 @@ pub enum RestoreError {
     },
     #[error("the revision cannot be raised by {0}")]
     Bump(i64),
-    #[error("{} holds no member of a store", .0.display())]
+    #[error("{} contains no member's data", .0.display())]
     NoMember(PathBuf),
 }
 
