@@ -2,6 +2,8 @@
 //! its own name, and asks again before they expire.
 //!
 //! Everything goes through the API as with a kubelet's TLS bootstrap. It must not know pods.
+//!
+//! Upstream: `pkg/kubelet/certificate`.
 
 mod files;
 mod join;
@@ -26,7 +28,7 @@ use files::Files;
 use request::{Purpose, Subject};
 
 pub(crate) use settings::ClusterSettings;
-pub use trust::{cluster_ca, key_hash, pem_der, pem_key_hash};
+pub use trust::{CertificateError, cluster_ca, key_hash, pem_der, pem_key_hash};
 
 /// Where the cluster says how its agents are to be set up.
 const SETTINGS: (&str, &str) = ("kube-system", "xebec-config");
@@ -47,7 +49,7 @@ pub struct EnrollConfig {
     pub node_ip: IpAddr,
     /// `DATA_DIR/agent`
     pub agent_dir: PathBuf,
-    /// Where it is told what the node waits for.
+    /// Where the node reports what it waits for.
     pub health: Health,
 }
 
@@ -85,13 +87,13 @@ pub enum EnrollError {
         wanted: String,
     },
     /// The server cannot be asked.
-    #[error("{server} does not answer: {message}")]
+    #[error("{server} does not respond: {message}")]
     Unreachable { server: String, message: String },
     /// `--server` is no address.
     #[error("--server: {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
     /// The request did not get through, or the cluster cannot take it now.
-    #[error("the cluster takes no certificate request now: {0}")]
+    #[error("the cluster cannot accept a certificate request now: {0}")]
     Unavailable(String),
     /// Another machine has the name.
     #[error(transparent)]
@@ -118,7 +120,7 @@ pub enum EnrollError {
     /// The cluster's CA was changed while the node was off, from the first step to the last: neither trusts the other now.
     #[error(
         "{server} is not of the cluster that this node has joined, or the cluster's CA was changed while this node was off: \
-         its CA has the hash {found}; to join anew, with its pods as they are, give a new token: --token, from \
+         its CA has the hash {found}; to join again, with its pods as they are, give a new token: --token, from \
          `xebec token create`"
     )]
     CaChanged { server: String, found: String },
@@ -141,7 +143,15 @@ pub enum EnrollError {
     },
     /// A key or certificate could not be made or read.
     #[error("certificate: {0}")]
-    Certificate(String),
+    Certificate(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// A file of the node holds no certificate.
+    #[error("certificate: {}: {source}", path.display())]
+    CertificateFile {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: CertificateError,
+    },
 }
 
 impl EnrollError {

@@ -7,28 +7,29 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
-use crate::cgroups::{Cgroups, Driver};
 use crate::config::AgentConfig;
-use crate::{dns, logs, network, proxy, sandbox_config, volumes};
+use crate::kuberuntime::{logs, sandbox_config};
+use crate::resources::cgroups::{Cgroups, Driver};
+use crate::volumes;
 
 /// The file with the address that the agent has put on the loopback device.
 const DNS_ADDRESS: &str = "cluster-dns";
 /// The first release kept no such file.
-const USUAL_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
+const DEFAULT_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 /// containerd's database, in which the ids of its pods and containers and the names of their network namespaces occur.
 const DATABASE: &str = "containerd/root/io.containerd.metadata.v1.bolt/meta.db";
 const TASKS: &str = "containerd/state/io.containerd.runtime.v2.task/k8s.io";
 /// Where runc and CNI keep something under each container's id.
-const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", network::CNI_RESULTS];
+const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", node_network::CNI_RESULTS];
 const ID_LENGTH: usize = 64;
 const UID_LENGTH: usize = 36;
 
-/// Notes what [`halt`] cannot find out by itself.
-pub(crate) fn note(config: &AgentConfig) {
+/// Saves what [`halt`] cannot find out by itself.
+pub(crate) fn save_dns_address(config: &AgentConfig) {
     if let Some(address) = config.cluster_dns
         && let Err(error) = std::fs::write(config.data_dir.join(DNS_ADDRESS), address.to_string())
     {
-        tracing::warn!(%error, "cannot note the address of the cluster DNS");
+        tracing::warn!(%error, "failed to save the cluster DNS address");
     }
 }
 
@@ -42,7 +43,7 @@ fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> 
     })
 }
 
-/// The uids of its pods. The second place is that of the first release.
+/// The uids of its pods. The second path is that of the first release.
 fn pods(agent: &Path) -> impl Iterator<Item = String> {
     let folders = ["kubelet/pods", "pods"].map(|folder| entries(agent.join(folder)));
     folders.into_iter().flatten().map(|(uid, _)| uid)
@@ -63,11 +64,11 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
         return Ok(());
     };
     processes::end(&agent.join("containerd")).await?;
-    dns::halt(&agent).await;
+    node_network::stop_cluster_dns(&agent).await;
     let is_known = known(&agent);
-    for (name, path) in entries(network::NAMESPACES) {
+    for (name, path) in entries(node_network::NETNS_DIR) {
         if name.starts_with("cni-") && is_known(&name) {
-            volumes::take_back(&path).map_err(io::Error::other)?;
+            volumes::cleanup_mount_point(&path).map_err(io::Error::other)?;
         }
     }
     crate::containerd::remove_state(&agent)?;
@@ -76,9 +77,8 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     }
     let cgroups = Cgroups::detect(Driver::Cgroupfs);
     pods(&agent).for_each(|uid| cgroups.remove_pod(&uid));
-    let noted = std::fs::read_to_string(agent.join(DNS_ADDRESS)).unwrap_or_default();
-    proxy::remove_rules().await;
-    let removed = network::remove(noted.parse().unwrap_or(IpAddr::V4(USUAL_DNS_ADDRESS)));
+    let saved = std::fs::read_to_string(agent.join(DNS_ADDRESS)).unwrap_or_default();
+    let removed = node_network::cleanup(saved.parse().unwrap_or(IpAddr::V4(DEFAULT_DNS_ADDRESS)));
     removed.await.map_err(io::Error::other)
 }
 
@@ -109,7 +109,7 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
         // Several containers share a shim's socket.
         let _ = std::fs::remove_file(address.trim_start_matches("unix://"));
     }
-    volumes::leave_home(&agent)?;
+    volumes::unlink_kubelet_dir(&agent)?;
     // Only empty ones go.
     for folder in [
         logs::LINKS,

@@ -1,4 +1,4 @@
-//! The API servers that the cluster names: followed, so that no load balancer is needed in front, and kept on disk, so that
+//! The API servers that the cluster names: watched, so that no load balancer is needed in front, and kept on disk, so that
 //! an agent which starts while the one of its flag is down asks the others.
 //!
 //! One URL in a line. The file is a help and no more: what cannot be read or written is as if nothing had been known.
@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use node_network::ServiceCache;
+
 use crate::api::Servers;
-use crate::network::ServiceCache;
 
 /// The Service that leads to the API servers.
 const NAMESPACE: &str = "default";
@@ -17,19 +18,19 @@ const NAME: &str = "kubernetes";
 /// Wait after the file could not be written.
 const RETRY: Duration = Duration::from_secs(30);
 
-/// Has `servers` and the file `kept` follow what the cluster names.
-pub(crate) async fn follow(services: Arc<ServiceCache>, servers: Servers, kept: Option<PathBuf>) {
+/// Keeps `servers` and `file` in sync with the endpoints of the Service `kubernetes`.
+pub(crate) async fn watch(services: Arc<ServiceCache>, servers: Servers, file: Option<PathBuf>) {
     let mut progress = services.progress();
     // Also if the cluster names only the configured server: the next start may be given another.
     let mut unsaved = true;
     loop {
         // First: the cache may have been filled before this began, and then nothing changes any more.
-        let found = named(&services);
+        let found = endpoints(&services);
         unsaved |= !found.is_empty() && servers.learn(found);
         if unsaved {
-            unsaved = kept
+            unsaved = file
                 .as_ref()
-                .is_some_and(|kept| !write(kept, &servers.urls()));
+                .is_some_and(|file| !write(file, &servers.urls()));
         }
         tokio::select! {
             changed = progress.changed() => if changed.is_err() { return },
@@ -39,7 +40,7 @@ pub(crate) async fn follow(services: Arc<ServiceCache>, servers: Servers, kept: 
 }
 
 /// Where the Service leads now.
-fn named(services: &ServiceCache) -> Vec<(IpAddr, u16)> {
+fn endpoints(services: &ServiceCache) -> Vec<(IpAddr, u16)> {
     let mut found = Vec::new();
     for slice in services
         .state()
@@ -61,7 +62,7 @@ pub(crate) fn read(path: &Path) -> Vec<String> {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the cluster's other API servers are not known");
+            tracing::warn!(path = %path.display(), %error, "failed to read the list of API servers");
             String::new()
         }
     };
@@ -80,8 +81,9 @@ fn write(path: &Path, servers: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use node_network::SliceInfo;
+
     use super::*;
-    use crate::network::SliceInfo;
 
     fn cache(master: &str) -> ServiceCache {
         let slice = serde_json::json!({
@@ -102,7 +104,7 @@ mod tests {
         let path = directory.path().join("servers");
         let servers = Servers::parse(&["https://10.0.0.1:6443".to_owned()]).unwrap();
         let services = Arc::new(cache("10.0.0.2"));
-        futures::FutureExt::now_or_never(follow(services, servers.clone(), Some(path.clone())));
+        futures::FutureExt::now_or_never(watch(services, servers.clone(), Some(path.clone())));
         let all = ["https://10.0.0.2:6443", "https://10.0.0.1:6443"];
         assert_eq!(servers.urls(), all);
         assert_eq!(read(&path), all);

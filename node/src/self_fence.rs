@@ -8,19 +8,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corev1_helpers::toleration_seconds;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
-use crate::tolerations::covers;
-
-/// On Nodes whose agents do this: what they no longer answer for may be replaced.
+/// On Nodes whose agents do this: the pods of such a node may be replaced when it is unreachable.
 pub(crate) const ANNOTATION: &str = "xebec.io/self-fence";
 /// Why a pod was ended.
 pub(crate) const REASON: &str = "NodeUnreachable";
 /// No pod ends sooner than this: a Lease holds as long, and a short pause of the masters is no reason.
-const PATIENCE: Duration = Duration::from_secs(40);
+const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
 /// A Node that is not marked unreachable may be so a moment later, without the grace period that follows a renewal.
 const MARGIN: Duration = Duration::from_secs(20);
 
@@ -57,7 +56,7 @@ impl Contact {
     /// never jumps.
     pub(crate) fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
         let silent = self.0.lock().elapsed();
-        let stays = tolerates_for(pod)?.max(PATIENCE);
+        let stays = tolerates_for(pod)?.max(MIN_FENCE_DELAY);
         let left = stays.checked_sub(silent).unwrap_or_default();
         now.checked_add(left).ok()
     }
@@ -70,12 +69,7 @@ fn tolerates_for(pod: &Pod) -> Option<Duration> {
         effect: "NoExecute".into(),
         ..Default::default()
     };
-    let tolerations = pod.spec.as_ref()?.tolerations.iter().flatten();
-    let mut matching = tolerations.filter(|t| covers(t, &unreachable)).peekable();
-    if matching.peek().is_none() {
-        return Some(Duration::ZERO);
-    }
-    let seconds = matching.filter_map(|t| t.toleration_seconds).min()?;
+    let seconds = toleration_seconds(pod, &unreachable)?;
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
@@ -120,7 +114,7 @@ mod tests {
     fn a_refused_lease_ends_pods_only_once_the_cluster_has_given_the_node_up() {
         let check = |node: Value, expected: i64| {
             let (contact, now) = (Contact::new(), Timestamp::UNIX_EPOCH);
-            contact.made(Instant::now().checked_sub(PATIENCE).expect("uptime"));
+            contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));
             contact.read_node(
                 &serde_json::from_value(node).expect("a node"),
                 Instant::now(),

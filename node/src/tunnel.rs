@@ -2,10 +2,10 @@
 //! network does not lead.
 //!
 //! Each begins as a request to the API, under the node's certificate, and is then HTTP/2 with the roles turned round: the
-//! master asks to be connected with an address, the agent connects (`carry`), if something of its own is there (`places`).
+//! master asks to be connected with an address, the agent connects (`serve_tunnel`), if something of its own is there (`targets`).
 
-mod carry;
-mod places;
+mod connect;
+mod targets;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,28 +29,29 @@ use crate::config::AgentConfig;
 use crate::shared::Shared;
 use crate::tls;
 
-pub(crate) use places::PodPlaces;
+pub(crate) use targets::TunnelTargets;
 
 const PATH: &str = "/xebec/tunnel";
 /// What both sides call the protocol in `Upgrade`.
 const PROTOCOL: &str = "xebec-tunnel";
 /// How long a master may take to take the tunnel, from the first packet on.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// When the next tunnel is opened in place of one that works: the master judges by the certificate of that moment.
-const RENEWED_AFTER: Duration = Duration::from_secs(6 * 3600);
+/// When the next tunnel is opened in place of one that works: the master authenticates it by the certificate that was current when it
+/// opened.
+const RENEW_PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// The wait after a first failure, doubled with each further one,
-const SHORTEST_WAIT: Duration = Duration::from_millis(100);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// up to this.
-const LONGEST_WAIT: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The wait when a master knows no tunnels: an older version, until it is replaced.
-const NOT_OFFERED_WAIT: Duration = Duration::from_secs(60);
+const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Why there is no tunnel.
 #[derive(Debug, thiserror::Error)]
 enum OpenError {
     #[error("{0}")]
     Unreachable(String),
-    #[error("the master answers {0}")]
+    #[error("the master responded with {0}")]
     NotOffered(StatusCode),
 }
 
@@ -61,7 +62,7 @@ impl OpenError {
 }
 
 /// Keeps one tunnel to each of the `servers`, until `stop`.
-pub(crate) async fn keep(shared: Arc<Shared>, servers: Servers, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<Shared>, servers: Servers, stop: CancellationToken) {
     let mut changes = servers.changes();
     let mut kept = HashMap::new();
     // Polled here, so that whoever supervises this task sees their panics too.
@@ -72,8 +73,8 @@ pub(crate) async fn keep(shared: Arc<Shared>, servers: Servers, stop: Cancellati
         for url in urls {
             kept.entry(url).or_insert_with_key(|url| {
                 let wanted = CancellationToken::new();
-                let keep = keep_one(shared.clone(), url.clone(), wanted.clone(), stop.clone());
-                running.push(keep);
+                let run = run_one(shared.clone(), url.clone(), wanted.clone(), stop.clone());
+                running.push(run);
                 wanted.drop_guard()
             });
         }
@@ -86,37 +87,38 @@ pub(crate) async fn keep(shared: Arc<Shared>, servers: Servers, stop: Cancellati
 }
 
 /// Opens a tunnel to one server again and again, as long as it is `wanted`. An open one is left to the master.
-async fn keep_one(
+async fn run_one(
     shared: Arc<Shared>,
     url: String,
     wanted: CancellationToken,
     stop: CancellationToken,
 ) {
-    let mut wait = SHORTEST_WAIT;
+    let mut wait = MIN_BACKOFF;
     while !wanted.is_cancelled() {
         let opened = timeout(OPEN_TIMEOUT, open(&shared.config, &url)).await;
         let pause = match opened.unwrap_or_else(|late| Err(OpenError::unreachable(late))) {
             Ok(stream) => {
-                tracing::debug!(url, "a tunnel to the master is open");
+                tracing::debug!(url, "opened a tunnel to the master");
                 let since = Instant::now();
-                let carried = tokio::spawn(carry::carry(stream, shared.clone(), stop.clone()));
+                let carried =
+                    tokio::spawn(connect::serve_tunnel(stream, shared.clone(), stop.clone()));
                 tokio::select! {
                     _ = carried => {}
-                    () = sleep(RENEWED_AFTER) => {}
+                    () = sleep(RENEW_PERIOD) => {}
                 }
-                wait = match since.elapsed() > LONGEST_WAIT {
-                    true => SHORTEST_WAIT,
-                    false => (wait * 2).min(LONGEST_WAIT),
+                wait = match since.elapsed() > MAX_BACKOFF {
+                    true => MIN_BACKOFF,
+                    false => (wait * 2).min(MAX_BACKOFF),
                 };
                 wait
             }
             Err(OpenError::NotOffered(status)) => {
-                tracing::debug!(url, %status, "the master takes no tunnel");
-                NOT_OFFERED_WAIT
+                tracing::debug!(url, %status, "the master does not support tunnels");
+                UNSUPPORTED_BACKOFF
             }
             Err(error) => {
-                tracing::debug!(url, %error, "no tunnel to the master");
-                wait = (wait * 2).min(LONGEST_WAIT);
+                tracing::debug!(url, %error, "failed to open a tunnel to the master");
+                wait = (wait * 2).min(MAX_BACKOFF);
                 wait
             }
         };

@@ -1,7 +1,9 @@
 //! A pod's volumes on this node: set up before its containers, refreshed when their objects change, torn down after.
 //!
 //! Each volume is a directory below `DATA_DIR/agent/kubelet/pods/UID/volumes/`, named as the kubelet names it. Setting up is idempotent:
-//! a restart of the agent does it again and changes nothing. It must not know containers but for the user that they run as.
+//! a restart of the agent does it again and changes nothing. It must not know containers, except for the user that they run as.
+//!
+//! Upstream: `pkg/kubelet/volumemanager`, `pkg/volume`.
 
 mod atomic;
 mod claims;
@@ -9,16 +11,17 @@ mod content;
 mod csi;
 mod driver;
 mod empty_dir;
-mod home;
+mod error;
+mod exec;
 mod host_path;
 mod image;
-mod kinds;
+mod kubelet_dir;
 mod local;
 mod local_path;
 mod mounts;
 mod nfs;
 mod ownership;
-mod program;
+mod plugins;
 mod propagation;
 mod release;
 mod removal;
@@ -45,23 +48,27 @@ use kube::runtime::{WatchStreamExt, watcher};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::env::Sources;
 use crate::events::Recorder;
-use crate::fieldref::NodeFields;
+use crate::kuberuntime::env::Sources;
+use crate::kuberuntime::fieldref::NodeFields;
 use crate::metrics;
 use crate::pod::spec;
 use claims::Claims;
 use csi::CsiNode;
 use driver::{Driver, Drivers};
-use home::Home;
-use kinds::Request;
+use error::{Cause, Failure, MountError};
+use kubelet_dir::KubeletDir;
+use plugins::Request;
 
 pub(crate) use claims::{Published, claim_name};
 pub(crate) use driver::{Amount, Usage};
-pub(crate) use home::leave as leave_home;
-pub(crate) use image::{ImageSource, ImageVolume, ImageVolumes, is_sealed};
-pub(crate) use local::{LocalVolumes, Made, NAME as LOCAL, Wanted, keep_told};
-pub(crate) use mounts::take_back;
+pub(crate) use error::{OperationError, VolumeError};
+pub(crate) use image::{ImageSource, ImageVolume, ImageVolumes, is_read_only_overlay};
+pub(crate) use kubelet_dir::leave as unlink_kubelet_dir;
+pub(crate) use local::{
+    LocalVolumes, NAME as LOCAL, ProvisionedVolume, VolumeRequest, publish_capacity,
+};
+pub(crate) use mounts::cleanup_mount_point;
 pub(crate) use propagation::share;
 pub(crate) use release::release;
 pub use removal::remove as remove_tree;
@@ -70,43 +77,6 @@ pub(crate) use tokens::Tokens;
 
 /// The usual reason of events about volumes that are not ready.
 const FAILED_MOUNT: &str = "FailedMount";
-
-/// Why a volume is not ready, as an event says it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VolumeError {
-    pub(crate) reason: &'static str,
-    pub(crate) message: String,
-}
-
-/// The same, as it is found out.
-#[derive(Debug)]
-enum Failure {
-    /// Told of the volume by the pod's own name for it.
-    SetUp(String),
-    /// Told as it is.
-    Other {
-        reason: &'static str,
-        message: String,
-    },
-}
-
-impl From<String> for Failure {
-    fn from(message: String) -> Failure {
-        Failure::SetUp(message)
-    }
-}
-
-impl Failure {
-    fn into_error(self, volume: &str) -> VolumeError {
-        match self {
-            Failure::SetUp(why) => VolumeError {
-                reason: FAILED_MOUNT,
-                message: format!("MountVolume.SetUp failed for volume \"{volume}\" : {why}"),
-            },
-            Failure::Other { reason, message } => VolumeError { reason, message },
-        }
-    }
-}
 
 /// A volume as containers can have it.
 #[derive(Debug, Clone, Default)]
@@ -117,7 +87,7 @@ struct Ready {
     read_only: bool,
     /// A group that containers need to have.
     group: Option<i64>,
-    /// When it must be seen to again.
+    /// When it must be refreshed.
     refresh_at: Option<Timestamp>,
 }
 
@@ -138,7 +108,7 @@ pub(crate) struct Mounted {
 
 /// Sets up and tears down volumes.
 pub(crate) struct Volumes {
-    home: Home,
+    kubelet_dir: KubeletDir,
     pods_dir: PathBuf,
     tokens: Arc<Tokens>,
     drivers: Arc<Drivers>,
@@ -155,7 +125,7 @@ impl Volumes {
         node: watch::Receiver<Arc<Node>>,
         stop: &CancellationToken,
     ) -> std::io::Result<Volumes> {
-        let home = Home::open(agent_dir)?;
+        let kubelet_dir = KubeletDir::open(agent_dir)?;
         let tokens = Arc::new(Tokens::new(client.clone()));
         let drivers = Arc::new(Drivers::default());
         for (name, driver) in built_in() {
@@ -167,14 +137,14 @@ impl Volumes {
             tokens: tokens.clone(),
             node: node.clone(),
             drivers: drivers.clone(),
-            policies: follow_drivers(client.clone(), stop.clone()),
-            records: claims::Records::load(claims::Places::new(&home)),
-            turns: Default::default(),
-            usages: Default::default(),
+            policies: watch_csi_drivers(client.clone(), stop.clone()),
+            records: claims::Records::load(claims::VolumePaths::new(&kubelet_dir)),
+            locks: Default::default(),
+            usage_cache: Default::default(),
         };
         Ok(Volumes {
-            pods_dir: home.pods(),
-            home,
+            pods_dir: kubelet_dir.pods(),
+            kubelet_dir,
             tokens,
             drivers,
             claims: Arc::new(claims),
@@ -184,13 +154,14 @@ impl Volumes {
 
     /// Looks after drivers and what they have on this node until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let (home, drivers, csi_node) = (self.home.clone(), &self.drivers, &self.csi_node);
+        let (kubelet_dir, drivers, csi_node) =
+            (self.kubelet_dir.clone(), &self.drivers, &self.csi_node);
         join4(
-            self.claims.clone().tell_in_use(stop.clone()),
+            self.claims.clone().report_volumes_in_use(stop.clone()),
             self.claims.clone().release_unused(stop.clone()),
             csi_node.begin(drivers, stop.clone()),
-            csi::follow(
-                home,
+            csi::watch(
+                kubelet_dir,
                 self.claims.policies.clone(),
                 drivers.clone(),
                 csi_node.clone(),
@@ -271,17 +242,17 @@ impl Volumes {
         Ok(mounted)
     }
 
-    /// Takes back all that is of the pod. Whatever is still mounted then keeps its data: nothing is removed behind a mount.
-    pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
+    /// Tears down all volumes of the pod. Whatever is still mounted then keeps its data: nothing is removed behind a mount.
+    pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), OperationError> {
         self.tokens.forget(uid);
         let directory = self.pod_dir(uid);
         let parts = directory.join("volume-subpaths");
         // A driver could not let go of a volume of which a part is mounted elsewhere.
-        blocking(move || mounts::unmount_below(&parts)).await?;
+        blocking(move || Ok(mounts::unmount_below(&parts)?)).await?;
         self.claims.tear_down(uid).await?;
         blocking(move || {
             mounts::unmount_below(&directory)?;
-            removal::remove(&directory).map_err(text)
+            Ok(removal::remove(&directory)?)
         })
         .await
     }
@@ -289,8 +260,8 @@ impl Volumes {
 
 async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), VolumeError> {
     let name = &request.volume.name;
-    let Some(kind) = kinds::of(request.volume) else {
-        return Err(Failure::from("no volume plugin matched".to_string()).into_error(name));
+    let Some(kind) = plugins::of(request.volume) else {
+        return Err(Failure::from(OperationError::NoPlugin).into_error(name));
     };
     let begun = Instant::now();
     let ready = (kind.set_up)(request).await;
@@ -320,15 +291,15 @@ fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
     ]
 }
 
-/// What the cluster's objects say of drivers, followed until `stop`.
-fn follow_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDriver> {
+/// The CSIDriver objects, watched until `stop`.
+fn watch_csi_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDriver> {
     let (store, writer) = reflector::store();
     let changes = watcher(Api::<CSIDriver>::all(client), watcher::Config::default());
-    let changes = reflector(writer, changes.backoff(crate::api::WatchBackoff::default()));
+    let changes = reflector(writer, changes.backoff(node_io::WatchBackoff::default()));
     tokio::spawn(async move {
         let changes = changes.for_each(|change| {
             if let Err(error) = change {
-                tracing::debug!(%error, "watch of CSIDrivers");
+                tracing::debug!(%error, "failed to watch CSIDrivers");
             }
             std::future::ready(())
         });
@@ -342,19 +313,13 @@ fn follow_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDri
 
 /// The plugin's name, as the kubelet has it after `kubernetes.io/`.
 pub(crate) fn plugin_name(volume: &Volume) -> Option<&'static str> {
-    kinds::of(volume).map(|kind| kind.name)
-}
-
-fn text(error: std::io::Error) -> String {
-    error.to_string()
+    plugins::of(volume).map(|kind| kind.name)
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|e| e.to_string())?
+    work: impl FnOnce() -> Result<T, OperationError> + Send + 'static,
+) -> Result<T, OperationError> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 /// What volumes are made of, shared by all pods.

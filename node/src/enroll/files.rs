@@ -9,7 +9,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::request::{Pair, Purpose};
-use super::{ClusterSettings, EnrollConfig, EnrollError};
+use super::{CertificateError, ClusterSettings, EnrollConfig, EnrollError};
 
 /// A certificate that begins within this time counts as valid: a node without NTP may be hours behind its masters.
 const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
@@ -38,7 +38,7 @@ pub(super) struct Certificate {
 }
 
 impl Certificate {
-    pub(super) fn parse(pem: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(pem: &[u8]) -> Result<Self, CertificateError> {
         parse(pem)
     }
 
@@ -88,7 +88,7 @@ impl Files {
         self.pair("serving")
     }
 
-    /// Both lie in one file, so that a crash never leaves a certificate beside another one's key.
+    /// Both are in one file, so that a crash never leaves a certificate beside another one's key.
     fn pair(&self, name: &str) -> (PathBuf, PathBuf) {
         let path = self.directory.join(format!("{name}.pem"));
         (path.clone(), path)
@@ -118,7 +118,10 @@ impl Files {
             path: path.clone(),
             source,
         })?;
-        let bad = |reason| EnrollError::Certificate(format!("{}: {reason}", path.display()));
+        let bad = |source| EnrollError::CertificateFile {
+            path: path.to_path_buf(),
+            source,
+        };
         let hashed = super::trust::hashed(&held).map_err(bad)?;
         Ok(hashed.into_iter().map(|(hash, _)| hash).collect())
     }
@@ -165,7 +168,7 @@ impl Files {
         if !parse(previous.as_bytes()).is_ok_and(|certificate| self.is_usable(&certificate, now)) {
             return Ok(false);
         }
-        tracing::info!("going back to the node's previous client certificate");
+        tracing::info!("reverting to the node's previous client certificate");
         write(&self.client_pair().0, &previous).map(|()| true)
     }
 
@@ -205,13 +208,16 @@ fn read(path: &Path) -> Result<Option<Certificate>, EnrollError> {
             });
         }
     };
-    let bad = |reason: String| EnrollError::Certificate(format!("{}: {reason}", path.display()));
+    let bad = |source| EnrollError::CertificateFile {
+        path: path.to_path_buf(),
+        source,
+    };
     parse(&bytes).map(Some).map_err(bad)
 }
 
-fn parse(bytes: &[u8]) -> Result<Certificate, String> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(bytes).map_err(|e| e.to_string())?;
-    let (_, x509) = X509Certificate::from_der(&pem.contents).map_err(|e| e.to_string())?;
+fn parse(bytes: &[u8]) -> Result<Certificate, CertificateError> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(bytes)?;
+    let (_, x509) = X509Certificate::from_der(&pem.contents)?;
     let common_name = x509
         .subject()
         .iter_common_name()

@@ -8,9 +8,9 @@ use kube::{Client, Config};
 
 use super::request::{self, Purpose, Subject};
 use super::{EnrollError, Enrolled, trust};
+use crate::agent::healthz::startup_check;
+use crate::agent::tasks::Tasks;
 use crate::api::{self, Servers};
-use crate::healthz::startup_check;
-use crate::tasks::Tasks;
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
 /// A connection that is silent for this long is given up.
@@ -23,7 +23,7 @@ impl Enrolled {
         self.config.health.check("certificates", fix)
     }
 
-    /// Waits for a master, the network, the right time or room on the disk; gives up when the cluster says no.
+    /// Waits for a master, the network, the right time or free disk space; gives up when the cluster says no.
     pub(super) async fn join_first(&self) -> Result<(), EnrollError> {
         let (server, check) = (&self.config.server, self.check());
         startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
@@ -72,7 +72,7 @@ impl Enrolled {
         }
     }
 
-    /// Mends what a new certificate can mend after a request has failed so, and reports the rest.
+    /// Fixes what a new certificate can fix after a request has failed so, and reports the rest.
     pub(super) async fn recover(
         &self,
         servers: &Servers,
@@ -129,11 +129,15 @@ impl Enrolled {
 
 /// A client of the API that trusts this CA alone.
 fn token_client(server: &str, ca: &str, token: &str) -> Result<Client, EnrollError> {
-    let bad = |e: &dyn std::fmt::Display| EnrollError::Certificate(e.to_string());
-    let url = server.parse().map_err(|e: http::uri::InvalidUri| bad(&e))?;
+    let bad = EnrollError::Certificate;
+    let url = server
+        .parse()
+        .map_err(|e: http::uri::InvalidUri| bad(e.into()))?;
     let mut config = Config::new(url);
-    config.root_cert = Some(vec![trust::pem_der(ca.as_bytes()).map_err(|e| bad(&e))?]);
+    config.root_cert = Some(vec![
+        trust::pem_der(ca.as_bytes()).map_err(|e| bad(e.into()))?,
+    ]);
     config.auth_info.token = Some(token.to_owned().into());
     config.read_timeout = Some(READ_TIMEOUT);
-    Client::try_from(config).map_err(|e| bad(&e))
+    Client::try_from(config).map_err(|e| bad(e.into()))
 }

@@ -1,7 +1,7 @@
 //! Keeps a node's certificates good: asks for the next ones before they expire, and after a change of the cluster's CA, of the
 //! node's address or of the clock.
 //!
-//! It asks through the agent's own client, which goes to any master that answers and reads the files anew with each connection.
+//! It asks through the agent's own client, which goes to any master that responds and rereads the files with each connection.
 
 use std::time::{Duration, SystemTime};
 
@@ -50,7 +50,7 @@ impl Enrolled {
             match self.renew(client, purpose).await {
                 Ok(()) => {
                     check.pass();
-                    tracing::info!(?purpose, "the node has a new certificate");
+                    tracing::info!(?purpose, "renewed the node's certificate");
                 }
                 Err(error) => {
                     check.fail(format_args!("renewal failed: {error}"));
@@ -101,7 +101,7 @@ impl Enrolled {
         let pair = request::certificate(client, &subject).await?;
         let issued = Certificate::parse(pair.certificate.as_bytes());
         if !issued
-            .map_err(EnrollError::Certificate)?
+            .map_err(|e| EnrollError::Certificate(e.into()))?
             .is_valid_at(SystemTime::now())
         {
             return Err(EnrollError::Clock);

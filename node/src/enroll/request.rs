@@ -1,4 +1,4 @@
-//! Certificate requests: what a node asks for, and how it waits for the answer.
+//! Certificate requests: what a node asks for, and how it waits for the response.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,10 +12,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
+use node_io::WatchBackoff;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
 use super::{EnrollConfig, EnrollError};
-use crate::api::{self, WatchBackoff};
+use crate::api;
 use crate::node::{NameTaken, NodeKey};
 
 /// Why masters deny a request for the name of another machine.
@@ -47,7 +48,7 @@ pub(super) struct Pair {
 }
 
 fn failed(error: rcgen::Error) -> EnrollError {
-    EnrollError::Certificate(error.to_string())
+    EnrollError::Certificate(error.into())
 }
 
 impl Subject {
@@ -121,7 +122,7 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
         status: None,
     };
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let made = api::briefly(api.create(&PostParams::default(), &wanted)).await;
+    let made = api::with_heartbeat_timeout(api.create(&PostParams::default(), &wanted)).await;
     let certificate = issued(api, &made.map_err(refused)?.name_any(), &subject.node_name).await?;
     Ok(Pair {
         certificate,
@@ -169,7 +170,7 @@ async fn issued(
         }
         if let Some(certificate) = status.certificate {
             return String::from_utf8(certificate.0)
-                .map_err(|e| EnrollError::Certificate(e.to_string()));
+                .map_err(|e| EnrollError::Certificate(e.into()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How the cluster's agents are set up: read from the cluster once, kept on disk for later starts, and followed with its CA.
+//! How the cluster's agents are set up: read from the cluster once, kept on disk for later starts, and watched with its CA.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -8,15 +8,16 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::watch_object;
 use kube::{Api, Client};
+use node_io::WatchBackoff;
 use serde::{Deserialize, Serialize};
 
 use super::join::RETRY;
 use super::{EnrollError, Enrolled, SETTINGS};
-use crate::api::{self, WatchBackoff};
+use crate::agent::healthz::startup_check;
+use crate::agent::tasks::Tasks;
+use crate::api;
 use crate::config::AgentConfig;
 use crate::error::AgentError;
-use crate::healthz::startup_check;
-use crate::tasks::Tasks;
 
 /// The CAs to trust, PEM; the one that signs comes first.
 const CA_SETTING: &str = "cluster-ca";
@@ -49,7 +50,7 @@ fn maps(client: &Client) -> Api<ConfigMap> {
 }
 
 pub(crate) async fn fetch(client: &Client) -> kube::Result<ConfigMap> {
-    api::briefly(maps(client).get(SETTINGS.1)).await
+    api::with_heartbeat_timeout(maps(client).get(SETTINGS.1)).await
 }
 
 /// An item whenever they change, and after each new list.
@@ -74,7 +75,7 @@ impl Enrolled {
             match fetch(&client).await.map(|map| ClusterSettings::of(&map)) {
                 Ok(Ok(settings)) => {
                     check.pass();
-                    // The task that follows them tries again.
+                    // The task that watches them tries again.
                     let _ = self.files.write_settings(&settings);
                     return Ok(settings);
                 }

@@ -9,14 +9,38 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::EnrollError;
 use crate::api;
 
+/// Why a certificate cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    /// The text is not PEM.
+    #[error("invalid PEM: {0}")]
+    Pem(#[from] x509_parser::nom::Err<x509_parser::error::PEMError>),
+    /// The bytes are not an X.509 certificate.
+    #[error("invalid X.509 certificate: {0}")]
+    Der(#[from] x509_parser::nom::Err<x509_parser::error::X509Error>),
+}
+
+/// Why the kubeconfig in `cluster-info` gives no CA.
+#[derive(Debug, thiserror::Error)]
+enum KubeconfigCaError {
+    #[error("invalid kubeconfig in cluster-info: {0}")]
+    Yaml(#[source] Box<kube::config::KubeconfigError>),
+    #[error("cluster-info names no CA")]
+    Missing,
+    #[error("certificate-authority-data in cluster-info is not base64: {0}")]
+    Base64(#[from] base64::DecodeError),
+    #[error("certificate-authority-data in cluster-info is not PEM: {0}")]
+    Utf8(#[from] std::string::FromUtf8Error),
+}
+
 /// Reads `kube-public/cluster-info` from a server that is not trusted yet; gives the PEM of the CA whose public key has this hash.
 ///
 /// # Errors
-/// When the server does not answer, or has another CA.
+/// When the server does not respond, or has another CA.
 pub async fn cluster_ca(server: &str, wanted: &[u8; 32]) -> Result<String, EnrollError> {
-    // While the CA is changed there are two. Only the one that the hash names is trusted: nobody vouches for the other here.
+    // While the CA is changed there are two. Only the one that the hash names is trusted: the other is unverified here.
     let mut others = Vec::new();
-    for (hash, certificate) in told(server).await? {
+    for (hash, certificate) in advertised_cas(server).await? {
         if hash == *wanted {
             return Ok(certificate);
         }
@@ -31,7 +55,7 @@ pub async fn cluster_ca(server: &str, wanted: &[u8; 32]) -> Result<String, Enrol
 
 /// The hashes of the CAs that a server names.
 pub(super) async fn ca_hashes(server: &str) -> Result<Vec<[u8; 32]>, EnrollError> {
-    Ok(told(server)
+    Ok(advertised_cas(server)
         .await?
         .into_iter()
         .map(|(hash, _)| hash)
@@ -44,8 +68,8 @@ pub(super) fn hex_list(hashes: &[[u8; 32]]) -> String {
     hashes.join(" and ")
 }
 
-/// The CAs that a server names in `kube-public/cluster-info`, in PEM, each with its hash. Nobody vouches for them.
-async fn told(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
+/// The CAs that a server names in `kube-public/cluster-info`, in PEM, each with its hash. They are unverified.
+async fn advertised_cas(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
     let unusable = |reason: String| EnrollError::ClusterInfo {
         server: server.to_owned(),
         reason,
@@ -60,7 +84,7 @@ async fn told(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
     config.root_cert = Some(Vec::new());
     let client = Client::try_from(config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
-    let info = api::briefly(api.get("cluster-info"))
+    let info = api::with_heartbeat_timeout(api.get("cluster-info"))
         .await
         .map_err(|e| match e {
             kube::Error::Api(status) => unusable(status.message.clone()),
@@ -71,11 +95,12 @@ async fn told(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
         })?;
     let text = info.data.unwrap_or_default().remove("kubeconfig");
     let text = text.ok_or_else(|| unusable("cluster-info holds no kubeconfig".to_owned()))?;
-    hashed(&ca_of(&text).map_err(unusable)?).map_err(unusable)
+    let ca = ca_of(&text).map_err(|e| unusable(e.to_string()))?;
+    hashed(&ca).map_err(|e| unusable(e.to_string()))
 }
 
 /// Each certificate of a PEM text with the hash of its public key.
-pub(super) fn hashed(pem: &str) -> Result<Vec<([u8; 32], String)>, String> {
+pub(super) fn hashed(pem: &str) -> Result<Vec<([u8; 32], String)>, CertificateError> {
     pem_certificates(pem)
         .map(|certificate| Ok((pem_key_hash(certificate.as_bytes())?, certificate)))
         .collect()
@@ -88,24 +113,24 @@ fn pem_certificates(pem: &str) -> impl Iterator<Item = String> + '_ {
     parts.map(|part| format!("{}\n", part.trim()))
 }
 
-fn ca_of(kubeconfig: &str) -> Result<String, String> {
-    let kubeconfig = Kubeconfig::from_yaml(kubeconfig).map_err(|e| e.to_string())?;
+fn ca_of(kubeconfig: &str) -> Result<String, KubeconfigCaError> {
+    let kubeconfig =
+        Kubeconfig::from_yaml(kubeconfig).map_err(|e| KubeconfigCaError::Yaml(e.into()))?;
     let cluster = kubeconfig.clusters.into_iter().next();
     let data = cluster
         .and_then(|named| named.cluster)
         .and_then(|cluster| cluster.certificate_authority_data)
-        .ok_or("cluster-info names no CA")?;
-    let bytes = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, data)
-        .map_err(|e| e.to_string())?;
-    String::from_utf8(bytes).map_err(|e| e.to_string())
+        .ok_or(KubeconfigCaError::Missing)?;
+    let bytes = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, data)?;
+    Ok(String::from_utf8(bytes)?)
 }
 
 /// SHA-256 of a certificate's SubjectPublicKeyInfo, as in kubeadm's `--discovery-token-ca-cert-hash`. The certificate is DER.
 ///
 /// # Errors
 /// What is wrong with the certificate.
-pub fn key_hash(der: &[u8]) -> Result<[u8; 32], String> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
+pub fn key_hash(der: &[u8]) -> Result<[u8; 32], CertificateError> {
+    let (_, certificate) = X509Certificate::from_der(der)?;
     Ok(Sha256::digest(certificate.public_key().raw).into())
 }
 
@@ -113,7 +138,7 @@ pub fn key_hash(der: &[u8]) -> Result<[u8; 32], String> {
 ///
 /// # Errors
 /// What is wrong with the certificate.
-pub fn pem_key_hash(pem: &[u8]) -> Result<[u8; 32], String> {
+pub fn pem_key_hash(pem: &[u8]) -> Result<[u8; 32], CertificateError> {
     key_hash(&pem_der(pem)?)
 }
 
@@ -121,8 +146,8 @@ pub fn pem_key_hash(pem: &[u8]) -> Result<[u8; 32], String> {
 ///
 /// # Errors
 /// What is wrong with the text.
-pub fn pem_der(pem: &[u8]) -> Result<Vec<u8>, String> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem).map_err(|e| e.to_string())?;
+pub fn pem_der(pem: &[u8]) -> Result<Vec<u8>, CertificateError> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(pem)?;
     Ok(pem.contents)
 }
 
@@ -138,7 +163,7 @@ mod tests {
             .expect("a certificate");
         let wanted: [u8; 32] =
             Sha256::digest(rcgen::PublicKeyData::subject_public_key_info(&key)).into();
-        assert_eq!(key_hash(certificate.der()), Ok(wanted));
+        assert_eq!(key_hash(certificate.der()).unwrap(), wanted);
         assert!(key_hash(b"nothing").is_err());
     }
 }

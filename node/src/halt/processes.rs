@@ -4,23 +4,23 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use node_io::{Process, same_file};
 use rustix::process::{Pid, Signal};
 use tokio::time::timeout;
 
 use super::entries;
-use crate::containerd::{Process, same_file};
 
 /// A process that waits for a disk or a network may not end at all.
-const END_LIMIT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Seen {
+struct ProcessInfo {
     pid: i32,
     parent: i32,
     /// It is this containerd, or a shim of it.
     is_runtime: bool,
 }
 
-fn look(folder: &Path) -> Vec<Seen> {
+fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
     let one = |(name, path): (String, std::path::PathBuf)| {
         let pid = name.parse().ok()?;
         let read = |file| {
@@ -46,7 +46,7 @@ fn look(folder: &Path) -> Vec<Seen> {
             named.is_some_and(|named| same_file(&path.join("root").join(named), folder))
         };
         let is_runtime = program.starts_with("containerd") && words.any(is_here);
-        Some(Seen {
+        Some(ProcessInfo {
             pid,
             parent,
             is_runtime,
@@ -56,7 +56,7 @@ fn look(folder: &Path) -> Vec<Seen> {
 }
 
 /// The runtime's processes, then their descendants.
-fn family(all: &[Seen]) -> Vec<i32> {
+fn family(all: &[ProcessInfo]) -> Vec<i32> {
     let mut found: Vec<i32> = all
         .iter()
         .filter(|seen| seen.is_runtime)
@@ -79,7 +79,7 @@ pub(super) async fn end(folder: &Path) -> io::Result<()> {
     let mut stopped: Vec<Process> = Vec::new();
     loop {
         let is_new = |pid: &i32| stopped.iter().all(|process| process.pid() != *pid);
-        let new = family(&look(folder)).into_iter().filter(is_new);
+        let new = family(&list_processes(folder)).into_iter().filter(is_new);
         let new: Vec<_> = new
             .filter_map(|pid| Process::of(Pid::from_raw(pid)?).ok())
             .collect();
@@ -93,8 +93,8 @@ pub(super) async fn end(folder: &Path) -> io::Result<()> {
         .iter()
         .for_each(|process| process.signal(Signal::KILL));
     for process in stopped {
-        let ended = timeout(END_LIMIT, process.ended()).await;
-        ended.map_err(|_| io::Error::other(format!("process {} does not end", process.pid())))?;
+        let ended = timeout(EXIT_TIMEOUT, process.ended()).await;
+        ended.map_err(|_| io::Error::other(format!("process {} did not exit", process.pid())))?;
     }
     Ok(())
 }

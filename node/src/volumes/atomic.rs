@@ -1,5 +1,7 @@
 //! Files that change all at once: a new directory is filled, then one symbolic link is renamed, as Kubernetes' containers expect
 //! (`..data`). A reader sees the old files or the new ones, never a mixture.
+//!
+//! Upstream: `pkg/volume/util/atomic_writer.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -64,7 +66,7 @@ fn fill(directory: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
             std::os::unix::fs::chown(&path, Some(uid), None)?;
         }
     }
-    ownership::give_to_group(directory, group, true)
+    ownership::apply_fs_group(directory, group, true)
 }
 
 /// A path that stays in the volume and hides no name of ours.

@@ -1,4 +1,6 @@
-//! The files of configMap, secret, downwardAPI and projected volumes. Pure but for tokens, which are asked for.
+//! The files of configMap, secret, downwardAPI and projected volumes. Pure except for tokens, which are asked for.
+//!
+//! Upstream: `pkg/volume/configmap`, `pkg/volume/secret`, `pkg/volume/downwardapi`, `pkg/volume/projected`.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +9,11 @@ use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, Volume, 
 use k8s_openapi::jiff;
 
 use super::atomic::{self, File, Files};
-use super::kinds::Request;
-use super::{Failure, Ready, Tokens, blocking, text, tmpfs};
-use crate::container_config;
-use crate::env::Sources;
-use crate::fieldref::{self, NodeFields};
+use super::plugins::Request;
+use super::{Failure, OperationError, Ready, Tokens, blocking, tmpfs};
+use crate::kuberuntime::container_config;
+use crate::kuberuntime::env::Sources;
+use crate::kuberuntime::fieldref::{self, NodeFields};
 use crate::pod::spec;
 
 /// Permission bits of a volume's files unless the pod says otherwise.
@@ -33,11 +35,11 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let path = request.directory();
     let at = path.clone();
     blocking(move || {
-        std::fs::create_dir_all(&at).map_err(text)?;
+        std::fs::create_dir_all(&at)?;
         if in_memory {
             tmpfs::mount(&at, None)?;
         }
-        atomic::write(&at, &files, group).map_err(text)
+        atomic::write(&at, &files, group).map_err(Into::into)
     })
     .await?;
     Ok(Ready {
@@ -54,7 +56,7 @@ async fn files(
     sources: &Sources,
     node: &NodeFields,
     tokens: &Tokens,
-) -> Result<(Files, Option<Timestamp>), String> {
+) -> Result<(Files, Option<Timestamp>), OperationError> {
     if let Some(v) = &volume.config_map {
         let optional = v.optional == Some(true);
         let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
@@ -102,7 +104,7 @@ async fn projection(
     sources: &Sources,
     node: &NodeFields,
     tokens: &Tokens,
-) -> Result<(Files, Option<Timestamp>), String> {
+) -> Result<(Files, Option<Timestamp>), OperationError> {
     if let Some(s) = &source.config_map {
         let items = s.items.as_deref().unwrap_or_default();
         return Ok((
@@ -140,7 +142,7 @@ async fn projection(
         };
         return Ok((Files::from([(s.path.clone(), file)]), Some(refresh_at)));
     }
-    Err("projected volume source is not supported".to_string())
+    Err(OperationError::UnsupportedProjection)
 }
 
 /// The user that all containers run as, if it is the same for all.
@@ -156,8 +158,8 @@ fn pick(
     items: &[KeyToPath],
     optional: bool,
     mode: i32,
-    kind: &str,
-) -> Result<Files, String> {
+    kind: &'static str,
+) -> Result<Files, OperationError> {
     let file = |data: &[u8], mode: i32| File {
         data: data.to_vec(),
         mode: mode as u32,
@@ -176,7 +178,12 @@ fn pick(
                 files.insert(item.path.clone(), file(value, item.mode.unwrap_or(mode)));
             }
             None if optional => {}
-            None => return Err(format!("references non-existent {kind} key: {}", item.key)),
+            None => {
+                return Err(OperationError::KeyNotFound {
+                    kind,
+                    key: item.key.clone(),
+                });
+            }
         }
     }
     Ok(files)
@@ -188,12 +195,15 @@ fn config_map(
     items: &[KeyToPath],
     optional: bool,
     mode: i32,
-) -> Result<Files, String> {
+) -> Result<Files, OperationError> {
     let Some(map) = sources.config_maps.get(name) else {
         return if optional {
             Ok(Files::new())
         } else {
-            Err(format!("configmap \"{name}\" not found"))
+            Err(OperationError::ObjectNotFound {
+                kind: "configmap",
+                name: name.into(),
+            })
         };
     };
     let texts = map
@@ -221,12 +231,15 @@ fn secret(
     items: &[KeyToPath],
     optional: bool,
     mode: i32,
-) -> Result<Files, String> {
+) -> Result<Files, OperationError> {
     let Some(secret) = sources.secrets.get(name) else {
         return if optional {
             Ok(Files::new())
         } else {
-            Err(format!("secret \"{name}\" not found"))
+            Err(OperationError::ObjectNotFound {
+                kind: "secret",
+                name: name.into(),
+            })
         };
     };
     let data = secret
@@ -243,7 +256,7 @@ fn downward(
     items: &[DownwardAPIVolumeFile],
     mode: i32,
     node: &NodeFields,
-) -> Result<Files, String> {
+) -> Result<Files, OperationError> {
     let mut files = Files::new();
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
@@ -293,14 +306,19 @@ mod tests {
         let one = config_map(&sources, "m", &[item("a")], false, 0o644).expect("files");
         assert_eq!(one.get("p/a").map(|f| f.mode), Some(0o600));
         let missing = config_map(&sources, "m", &[item("x")], false, 0o644);
-        assert_eq!(missing, Err("references non-existent config key: x".into()));
         assert_eq!(
-            config_map(&sources, "x", &[], false, 0o644),
-            Err("configmap \"x\" not found".into())
+            missing.expect_err("no key").to_string(),
+            "references non-existent config key: x"
         );
         assert_eq!(
-            config_map(&sources, "x", &[], true, 0o644),
-            Ok(Files::new())
+            config_map(&sources, "x", &[], false, 0o644)
+                .expect_err("no map")
+                .to_string(),
+            "configmap \"x\" not found"
+        );
+        assert_eq!(
+            config_map(&sources, "x", &[], true, 0o644).expect("optional"),
+            Files::new()
         );
     }
 }

@@ -1,4 +1,6 @@
-//! Volume drivers behind sockets: how they make themselves known to this node, what they are asked, and what the cluster is told of them.
+//! CSI plugins: their registration on this node, the calls to them, and the node's CSINode object.
+//!
+//! Upstream: `pkg/volume/csi`.
 
 mod calls;
 mod csi_node;
@@ -14,10 +16,10 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 pub(super) use csi_node::CsiNode;
-pub(super) use registration::follow;
+pub(super) use registration::watch;
 
 /// How long a driver may take to accept a connection.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A new connection to the server behind a socket: it may be another one each time.
 async fn connect(socket: &Path) -> Result<Channel, Status> {
@@ -26,7 +28,7 @@ async fn connect(socket: &Path) -> Result<Channel, Status> {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
-    let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_LIMIT);
+    let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_TIMEOUT);
     let connected = endpoint.connect_with_connector(connector).await;
     connected.map_err(|error| {
         let source = std::error::Error::source(&error).map(|e| e.to_string());

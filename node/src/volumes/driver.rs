@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-/// What a driver answers, or why it refuses: CSI gives errors the codes of gRPC.
+/// A driver's response or error: CSI gives errors the codes of gRPC.
 pub(crate) type Result<T> = std::result::Result<T, tonic::Status>;
 
 /// Texts by name, as CSI hands them around without reading them.
@@ -17,16 +17,16 @@ pub(crate) type Context = BTreeMap<String, String>;
 
 /// What a driver does beyond publishing volumes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Abilities {
+pub(crate) struct Capabilities {
     /// A volume is staged once on the node before it is published to pods.
     pub(crate) stage: bool,
-    /// It tells how full a volume is.
+    /// It reports how full a volume is.
     pub(crate) usage: bool,
-    /// It tells whether a volume is healthy.
+    /// It reports whether a volume is healthy.
     pub(crate) condition: bool,
     /// A volume that has grown needs work on the node.
     pub(crate) expand: bool,
-    /// It tells one pod that writes from several pods of one node.
+    /// It distinguishes one pod that writes from several pods of one node.
     pub(crate) single_writer: bool,
     /// It gives the files to the pod's group itself.
     pub(crate) mount_group: bool,
@@ -44,7 +44,7 @@ pub(crate) struct NodeInfo {
 
 /// In which form a volume reaches a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum AccessType {
     /// A device.
     Block,
     /// A mounted file system.
@@ -72,7 +72,7 @@ pub(crate) enum AccessMode {
 pub(crate) struct VolumeUse {
     /// The driver's own name for the volume (`volumeHandle`).
     pub(crate) handle: String,
-    pub(crate) form: Form,
+    pub(crate) access_type: AccessType,
     pub(crate) mode: AccessMode,
     /// `volumeAttributes`; when publishing also what the CSIDriver object wants to know of the pod.
     pub(crate) context: Context,
@@ -85,7 +85,7 @@ pub(crate) struct VolumeUse {
 impl VolumeUse {
     /// One more option for mounting; a device has none.
     pub(crate) fn add_flag(&mut self, flag: String) {
-        if let Form::Mount { flags, .. } = &mut self.form {
+        if let AccessType::Mount { flags, .. } = &mut self.access_type {
             flags.push(flag);
         }
     }
@@ -96,7 +96,7 @@ impl VolumeUse {
 pub(crate) struct Target {
     /// Where the volume was staged, if the driver stages.
     pub(crate) staging: Option<PathBuf>,
-    /// What the driver makes: a mounted directory, or for `Form::Block` a device. Its parent exists.
+    /// What the driver makes: a mounted directory, or for `AccessType::Block` a device. Its parent exists.
     pub(crate) path: PathBuf,
     pub(crate) read_only: bool,
 }
@@ -115,7 +115,7 @@ pub(crate) struct Usage {
     pub(crate) bytes: Option<Amount>,
     pub(crate) inodes: Option<Amount>,
     /// What is wrong with the volume; an empty text is none. Only of a driver that has `condition`.
-    pub(crate) trouble: Option<String>,
+    pub(crate) condition_message: Option<String>,
 }
 
 /// A driver on this node. Every call may come again after a crash or a timeout, and then changes nothing.
@@ -125,7 +125,7 @@ pub(crate) trait Driver: Send + Sync {
     async fn info(&self) -> Result<NodeInfo>;
 
     /// What it can do.
-    async fn abilities(&self) -> Result<Abilities>;
+    async fn capabilities(&self) -> Result<Capabilities>;
 
     /// Makes the volume usable on this node, at the directory `staging`, which exists.
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()>;
@@ -136,10 +136,10 @@ pub(crate) trait Driver: Send + Sync {
     /// Gives the volume to one pod.
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()>;
 
-    /// Takes it back, and removes `path`.
+    /// Undoes `publish`, and removes `path`.
     async fn unpublish(&self, handle: &str, path: &Path) -> Result<()>;
 
-    /// Lets the file system or the device at `target` have at least `bytes`; answers with what it has now, 0 if that is not known.
+    /// Lets the file system or the device at `target` have at least `bytes`; returns what it has now, 0 if that is not known.
     async fn expand(&self, volume: &VolumeUse, target: &Target, bytes: i64) -> Result<i64>;
 
     /// How full and how healthy the volume at `target` is.
@@ -147,12 +147,12 @@ pub(crate) trait Driver: Send + Sync {
 }
 
 /// Drivers by their names.
-pub(crate) type ByName = BTreeMap<String, Arc<dyn Driver>>;
+pub(crate) type DriversByName = BTreeMap<String, Arc<dyn Driver>>;
 
 /// The drivers that are on this node now.
 #[derive(Default)]
 pub(crate) struct Drivers {
-    by_name: watch::Sender<ByName>,
+    by_name: watch::Sender<DriversByName>,
 }
 
 impl Drivers {
@@ -161,14 +161,14 @@ impl Drivers {
         self.by_name.borrow().get(name).cloned()
     }
 
-    /// Adds a driver; it takes the place of an older one of that name.
+    /// Adds a driver; it replaces an older one of that name.
     pub(crate) fn add(&self, name: &str, driver: Arc<dyn Driver>) {
         self.by_name.send_modify(|all| {
             all.insert(name.to_string(), driver);
         });
     }
 
-    /// Removes this driver, but no other that has taken its place.
+    /// Removes this driver, but no other that has replaced it.
     pub(crate) fn remove(&self, name: &str, driver: &Arc<dyn Driver>) {
         self.by_name.send_if_modified(|all| {
             let same = all.get(name).is_some_and(|now| Arc::ptr_eq(now, driver));
@@ -177,7 +177,7 @@ impl Drivers {
     }
 
     /// What is here, now and after every change.
-    pub(crate) fn follow(&self) -> watch::Receiver<ByName> {
+    pub(crate) fn watch(&self) -> watch::Receiver<DriversByName> {
         self.by_name.subscribe()
     }
 }

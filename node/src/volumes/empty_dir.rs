@@ -1,13 +1,16 @@
 //! emptyDir volumes: a directory of the disk, memory, or huge pages.
+//!
+//! Upstream: `pkg/volume/emptydir`.
 
 use std::path::Path;
 
+use component_helpers::Quantity;
+use corev1_helpers::quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
-use super::kinds::Request;
-use super::{Failure, Ready, blocking, ownership, text, tmpfs};
+use super::plugins::Request;
+use super::{Failure, OperationError, Ready, blocking, ownership, tmpfs};
 use crate::pod::spec;
-use crate::quantity;
 use crate::resources::pod_resources;
 
 const HUGE_PAGES: &str = "HugePages";
@@ -27,7 +30,7 @@ fn medium(
     pod: &Pod,
     source: &EmptyDirVolumeSource,
     node_memory_bytes: i64,
-) -> Result<Medium, String> {
+) -> Result<Medium, OperationError> {
     match source.medium.as_deref().unwrap_or_default() {
         "" => Ok(Medium::Disk),
         "Memory" => {
@@ -37,19 +40,19 @@ fn medium(
             Ok(Medium::Memory(least))
         }
         medium if medium.starts_with(HUGE_PAGES) => page_size(pod, medium).map(Medium::HugePages),
-        other => Err(format!("unknown storage medium \"{other}\"")),
+        other => Err(OperationError::UnknownMedium(other.into())),
     }
 }
 
 /// Bytes of a page: the medium's, or those that the pod asks for, if it asks for one size only.
-fn page_size(pod: &Pod, medium: &str) -> Result<i64, String> {
+fn page_size(pod: &Pod, medium: &str) -> Result<i64, OperationError> {
     let whole = pod.spec.as_ref().and_then(|s| s.resources.as_ref());
     let containers = spec::all_containers(pod).filter_map(|c| c.resources.as_ref());
     let requests = whole
         .into_iter()
         .chain(containers)
         .flat_map(|r| r.requests.iter().flatten());
-    let size = |text: &str| quantity::parse(text, 1);
+    let size = |text: &str| Quantity::parse(text).ok().map(Quantity::value);
     let mut asked: Vec<i64> = requests
         .filter_map(|(name, _)| size(name.strip_prefix("hugepages-")?))
         .collect();
@@ -60,16 +63,12 @@ fn page_size(pod: &Pod, medium: &str) -> Result<i64, String> {
     }
     match asked.as_slice() {
         [one] => Ok(*one),
-        [] => Err(format!(
-            "medium {medium}: hugePages storage requested, but there is no resource request for huge pages"
-        )),
-        _ => Err(format!(
-            "medium: {medium} can't be used if container requests multiple huge page sizes"
-        )),
+        [] => Err(OperationError::NoHugePages(medium.into())),
+        _ => Err(OperationError::AmbiguousPageSize(medium.into())),
     }
 }
 
-/// See the module's documentation.
+/// Creates the directory, and mounts its medium.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.empty_dir.clone().unwrap_or_default();
     let medium = medium(request.pod, &source, request.node.memory_bytes)?;
@@ -84,14 +83,14 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
 }
 
 /// Makes the volume, if it is not there yet. Memory is mounted again after a reboot.
-fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), String> {
+fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), OperationError> {
     if !path.exists() {
         // Under a name that no volume can have until its mode is set: later, the mode is the pod's own business.
         let draft = path.with_extension("part");
-        std::fs::create_dir_all(&draft).map_err(text)?;
-        ownership::open_to_all(&draft).map_err(text)?;
-        ownership::give_to_group(&draft, group, false).map_err(text)?;
-        std::fs::rename(&draft, path).map_err(text)?;
+        std::fs::create_dir_all(&draft)?;
+        ownership::open_to_all(&draft)?;
+        ownership::apply_fs_group(&draft, group, false)?;
+        std::fs::rename(&draft, path)?;
     }
     let is_new = match medium {
         Medium::Disk => false,
@@ -99,7 +98,7 @@ fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), String> 
         Medium::HugePages(size) => tmpfs::mount_huge_pages(path, *size)?,
     };
     match is_new {
-        true => ownership::give_to_group(path, group, false).map_err(text),
+        true => ownership::apply_fs_group(path, group, false).map_err(Into::into),
         false => Ok(()),
     }
 }
@@ -117,7 +116,7 @@ mod tests {
             let pod: Pod =
                 serde_json::from_value(json!({"spec": {"containers": containers}})).expect("a pod");
             let source = serde_json::from_value(volume.clone()).expect("a source");
-            let found = medium(&pod, &source, 1000);
+            let found = medium(&pod, &source, 1000).map_err(|error| error.to_string());
             assert_eq!(found, expect.map_err(str::to_string), "{volume}");
         };
         let memory = json!({"medium": "Memory"});

@@ -1,14 +1,16 @@
 //! hostPath volumes: a file or directory of the node, checked against the type that the pod expects.
+//!
+//! Upstream: `pkg/volume/hostpath`.
 
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
-use super::kinds::Request;
-use super::{Failure, Ready, blocking};
+use super::plugins::Request;
+use super::{Failure, OperationError, Ready, blocking};
 
-/// See the module's documentation.
+/// Checks the path, and creates it if its type says so.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.host_path.clone().unwrap_or_default();
     let path = blocking(move || check(&source)).await?;
@@ -19,14 +21,14 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
 }
 
 /// The path, if it is of the expected type; created where the type says so.
-pub(super) fn check(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
+pub(super) fn check(source: &HostPathVolumeSource) -> Result<PathBuf, OperationError> {
     let path = Path::new(&source.path);
     let kind = source.type_.as_deref().unwrap_or_default();
-    let failed = |what: &str| {
-        Err(format!(
-            "hostPath type check failed: {} is not a {what}",
-            path.display()
-        ))
+    let failed = |expected| {
+        Err(OperationError::HostPathType {
+            path: path.into(),
+            expected,
+        })
     };
     match kind {
         "DirectoryOrCreate" if !path.exists() => create_directory(path)?,
@@ -45,16 +47,16 @@ pub(super) fn check(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
     }
 }
 
-fn create_directory(path: &Path) -> Result<(), String> {
+fn create_directory(path: &Path) -> Result<(), OperationError> {
     std::fs::create_dir_all(path)
         .and_then(|()| std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)))
-        .map_err(|e| e.to_string())
+        .map_err(Into::into)
 }
 
-fn create_file(path: &Path) -> Result<(), String> {
+fn create_file(path: &Path) -> Result<(), OperationError> {
     std::fs::File::create(path)
         .and_then(|file| file.set_permissions(std::fs::Permissions::from_mode(0o644)))
-        .map_err(|e| e.to_string())
+        .map_err(Into::into)
 }
 
 #[cfg(test)]

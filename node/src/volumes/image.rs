@@ -4,6 +4,8 @@
 //! beside CRI: the agent asks for a read-only view of the image, which holds the image's layers as long as it exists, and mounts it
 //! below the pod's directory, at `image-volumes/VOLUME/SNAPSHOTTER/IMAGE`. These names are all that is remembered: after a restart of
 //! the agent they say what is mounted, and which views to remove when the pod is gone. Whatever else the runtime is mounts images itself.
+//!
+//! Upstream: `pkg/volume/image`.
 
 mod mount;
 mod snapshots;
@@ -13,11 +15,10 @@ use std::path::{Path, PathBuf};
 use k8s_cri::v1 as cri;
 use serde_json::Value;
 
-use super::{blocking, mounts, removal, text};
+use super::{OperationError, blocking, mounts, removal};
 use crate::cri::Cri;
-use crate::pull::describe;
 
-pub(crate) use mount::is_sealed;
+pub(crate) use mount::is_read_only_overlay;
 
 /// The runtime whose snapshots the agent knows how to mount.
 const CONTAINERD: &str = "containerd";
@@ -47,7 +48,7 @@ pub(crate) struct ImageVolume<'a> {
     pub(crate) own_users: bool,
 }
 
-/// Mounts images, and takes them back.
+/// Mounts and unmounts images.
 pub(crate) struct ImageVolumes {
     pods_dir: PathBuf,
     cri: Cri,
@@ -56,7 +57,7 @@ pub(crate) struct ImageVolumes {
 }
 
 impl ImageVolumes {
-    /// Images of pods with a directory below `pods_dir`. `status` is what the runtime tells of itself, in detail.
+    /// Images of pods with a directory below `pods_dir`. `status` is the runtime's verbose status.
     pub(crate) fn new(
         pods_dir: &Path,
         cri: &Cri,
@@ -72,7 +73,10 @@ impl ImageVolumes {
     }
 
     /// Makes an image that is on the node ready for containers.
-    pub(crate) async fn set_up(&self, volume: &ImageVolume<'_>) -> Result<ImageSource, String> {
+    pub(crate) async fn set_up(
+        &self,
+        volume: &ImageVolume<'_>,
+    ) -> Result<ImageSource, OperationError> {
         let snapshotter = self.snapshotter.as_ref().filter(|_| !volume.own_users);
         let Some(snapshotter) = snapshotter else {
             return Ok(ImageSource::Runtime(Box::new(cri::ImageSpec {
@@ -83,37 +87,35 @@ impl ImageVolumes {
         };
         let id = volume.image.id.rsplit(':').next().unwrap_or_default();
         let pod = self.pods_dir.join(volume.pod_uid).join(DIRECTORY);
-        let place = pod.join(volume.name).join(snapshotter).join(id);
-        let target = place.clone();
+        let mount_point = pod.join(volume.name).join(snapshotter).join(id);
+        let target = mount_point.clone();
         let mounted = blocking(move || {
             // The directory comes first and goes last: whatever there is of a view, it is found again.
-            std::fs::create_dir_all(&target).map_err(text)?;
-            mounts::is_mount_point(&target)
+            std::fs::create_dir_all(&target)?;
+            Ok(mounts::is_mount_point(&target)?)
         });
         if !mounted.await? {
             let layers = self.top_layer(&volume.image.id).await?;
             let key = key(volume.pod_uid, volume.name, id);
             let channel = self.cri.channel();
-            let view = snapshots::view(&channel, snapshotter, &key, &layers).await;
-            let view = view.map_err(|status| describe(&status))?;
-            let target = place.clone();
-            blocking(move || mount::mount(&view, &target)).await?;
+            let view = snapshots::view(&channel, snapshotter, &key, &layers).await?;
+            let target = mount_point.clone();
+            blocking(move || Ok(mount::mount(&view, &target)?)).await?;
         }
-        Ok(ImageSource::Mounted(place))
+        Ok(ImageSource::Mounted(mount_point))
     }
 
     /// The name of the snapshot with all of the image's layers.
-    async fn top_layer(&self, image: &str) -> Result<String, String> {
-        let answer = self.cri.image_details(image).await;
-        let answer = answer.map_err(|status| describe(&status))?;
-        let details = answer.info.get("info").map(String::as_str);
+    async fn top_layer(&self, image: &str) -> Result<String, OperationError> {
+        let response = self.cri.image_details(image).await?;
+        let details = response.info.get("info").map(String::as_str);
         let details: Value = serde_json::from_str(details.unwrap_or_default()).unwrap_or_default();
         let found = details["chainID"].as_str().map(str::to_string);
-        found.ok_or_else(|| format!("the runtime does not tell the layers of {image}"))
+        found.ok_or_else(|| OperationError::NoImageLayers(image.into()))
     }
 
     /// Unmounts the images of a pod and removes their views.
-    pub(crate) async fn tear_down(&self, pod_uid: &str) -> Result<(), String> {
+    pub(crate) async fn tear_down(&self, pod_uid: &str) -> Result<(), OperationError> {
         let directory = self.pods_dir.join(pod_uid).join(DIRECTORY);
         let all = directory.clone();
         let views = blocking(move || {
@@ -122,10 +124,9 @@ impl ImageVolumes {
         });
         for (volume, snapshotter, image) in views.await? {
             let key = key(pod_uid, &volume, &image);
-            let removed = snapshots::remove(&self.cri.channel(), &snapshotter, &key).await;
-            removed.map_err(|status| describe(&status))?;
+            snapshots::remove(&self.cri.channel(), &snapshotter, &key).await?;
         }
-        blocking(move || removal::remove(&directory).map_err(text)).await
+        blocking(move || removal::remove(&directory).map_err(Into::into)).await
     }
 }
 
@@ -164,11 +165,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_agent_had_is_found_by_its_place() {
+    fn what_a_killed_agent_had_is_found_by_its_path() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = directory.path();
         assert_eq!(views(&at.join("none")), []);
-        std::fs::create_dir_all(at.join("model/overlayfs/aa")).expect("a place");
+        std::fs::create_dir_all(at.join("model/overlayfs/aa")).expect("a directory");
         let expect = ("model".into(), "overlayfs".into(), "aa".into());
         assert_eq!(views(at), [expect]);
     }

@@ -5,6 +5,7 @@
 //! volumes made, grown and deleted (`server/volumes.rs`); pods get them through the trait `Driver`, as any plugin's
 //! (`local/driver.rs`). All of it may be asked for twice, and after a crash.
 
+mod capacity;
 mod driver;
 pub(super) mod filesystem;
 mod folder;
@@ -12,29 +13,29 @@ mod image;
 pub(super) mod loop_device;
 mod quota;
 mod report;
-mod room;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use disk_space::DiskSpace;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use super::driver::Result;
+use super::exec::blocking;
 use super::mounts;
-use super::program::blocking;
-use super::usage::filled;
+use super::usage::fs_usage;
 use crate::config::AgentConfig;
 use crate::node::Supply;
+use capacity::{Reserved, rounded};
 use filesystem::Kind;
 use folder::{Description, Folders};
 use quota::{FIRST_PROJECT, Quotas};
-use room::{Keep, rounded};
 
-pub(crate) use report::keep_told;
+pub(crate) use report::publish_capacity;
 
 /// The driver's name, in StorageClasses as the provisioner.
 pub(crate) const NAME: &str = "local.xebec.io";
@@ -45,7 +46,7 @@ const DATA: &str = "data";
 
 /// A volume that is to be there.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct VolumeRequest {
     /// Its name, for ever.
     pub(crate) handle: String,
     pub(crate) bytes: u64,
@@ -59,14 +60,14 @@ pub(crate) struct Wanted {
 
 /// A volume that is there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Made {
+pub(crate) struct ProvisionedVolume {
     /// How large it is: at least as large as was asked for.
     pub(crate) bytes: u64,
     /// None: a raw device.
     pub(crate) fs_type: Option<String>,
-    /// Where its data lie on this node.
+    /// Where its data is on this node.
     pub(crate) path: PathBuf,
-    /// Whether pods can use all of it now, or only after it has been mounted anew.
+    /// Whether pods can use all of it now, or only after it has been remounted.
     pub(crate) ready: bool,
 }
 
@@ -77,22 +78,22 @@ pub(crate) struct LocalVolumes(Arc<Node>);
 struct Node {
     name: String,
     folders: Folders,
-    keep: Keep,
-    /// Of the disk on which the folders lie.
+    keep: Reserved,
+    /// Of the disk on which the folders are stored.
     quotas: Option<Quotas>,
     next_project: AtomicU32,
     /// Held from when the free space is looked at until it is taken.
     space: Mutex<()>,
     /// Held while somebody works on a volume.
     busy: Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    /// There is more or less room than before.
+    /// The capacity has changed.
     changed: Notify,
 }
 
 impl LocalVolumes {
     /// Takes over what earlier agents have left, and clears away what they left undone.
     pub(crate) async fn open(config: &AgentConfig) -> Result<LocalVolumes> {
-        let keep = Keep {
+        let keep = Reserved {
             eviction: config.eviction_hard.clone(),
             system: config.reserve.ephemeral_storage_bytes,
         };
@@ -102,13 +103,13 @@ impl LocalVolumes {
     }
 
     /// Makes the volume, if it is not there yet.
-    pub(crate) async fn create(&self, wanted: Wanted) -> Result<Made> {
+    pub(crate) async fn create(&self, wanted: VolumeRequest) -> Result<ProvisionedVolume> {
         let handle = wanted.handle.clone();
         self.work(&handle, move |node| node.create(&wanted)).await
     }
 
     /// Lets the volume have at least `bytes`, also while pods use it.
-    pub(crate) async fn expand(&self, handle: &str, bytes: u64) -> Result<Made> {
+    pub(crate) async fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
         let own = handle.to_string();
         self.work(handle, move |node| node.expand(&own, bytes))
             .await
@@ -132,7 +133,7 @@ impl LocalVolumes {
 }
 
 impl Node {
-    fn open(name: &str, root: &Path, keep: Keep) -> Result<Node> {
+    fn open(name: &str, root: &Path, keep: Reserved) -> Result<Node> {
         let folders = Folders::open(root)?;
         for (device, file) in loop_device::below(folders.root()) {
             let handle = file.parent().and_then(Path::file_name);
@@ -144,7 +145,10 @@ impl Node {
                 Err(status) => status.code() != Code::InvalidArgument,
             };
             if !may_be_raw && let Err(error) = loop_device::detach(&device, &file) {
-                tracing::warn!(error = error.message(), "a loop device is left over");
+                tracing::warn!(
+                    error = error.message(),
+                    "failed to detach an unused loop device"
+                );
             }
         }
         folders
@@ -179,7 +183,7 @@ impl Node {
         done
     }
 
-    fn create(&self, wanted: &Wanted) -> Result<Made> {
+    fn create(&self, wanted: &VolumeRequest) -> Result<ProvisionedVolume> {
         let handle = &wanted.handle;
         if self.folders.read(handle)?.is_some() {
             return self.expand(handle, wanted.bytes);
@@ -201,7 +205,7 @@ impl Node {
     }
 
     /// What a new volume will be.
-    fn plan(&self, wanted: &Wanted) -> Result<Description> {
+    fn plan(&self, wanted: &VolumeRequest) -> Result<Description> {
         let (asked, claim) = (wanted.fs_type.as_str(), wanted.claim.clone());
         let suits = |quotas: &&Quotas| asked.is_empty() || asked == quotas.fs_type;
         let quotas = self.quotas.as_ref().filter(|_| !wanted.block);
@@ -246,20 +250,21 @@ impl Node {
     }
 
     fn quotas(&self) -> Result<&Quotas> {
-        let told = "project quotas are switched off for this node's disk, or setquota is missing";
+        let message =
+            "project quotas are switched off for this node's disk, or setquota is missing";
         self.quotas
             .as_ref()
-            .ok_or_else(|| Status::failed_precondition(told))
+            .ok_or_else(|| Status::failed_precondition(message))
     }
 
-    fn expand(&self, handle: &str, bytes: u64) -> Result<Made> {
+    fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
         let mut description = self.folders.existing(handle)?;
         let image = self.folders.path(handle)?.join(IMAGE);
         let bytes = rounded(bytes, description.bytes)?;
         if bytes > description.bytes {
             match description.project {
                 Some(project) => {
-                    let _alone = self.space.lock();
+                    let _guard = self.space.lock();
                     self.keep.admit(self.disk()?, bytes - description.bytes)?;
                     self.quotas()?.limit(project, bytes)?;
                 }
@@ -273,12 +278,17 @@ impl Node {
             Err(status) if status.code() == Code::Unavailable => {
                 self.made(handle, description, false)
             }
-            filled => filled.and_then(|()| self.made(handle, description, true)),
+            fs_usage => fs_usage.and_then(|()| self.made(handle, description, true)),
         }
     }
 
-    fn made(&self, handle: &str, description: Description, ready: bool) -> Result<Made> {
-        Ok(Made {
+    fn made(
+        &self,
+        handle: &str,
+        description: Description,
+        ready: bool,
+    ) -> Result<ProvisionedVolume> {
+        Ok(ProvisionedVolume {
             bytes: description.bytes,
             fs_type: description.fs_type,
             path: self.folders.path(handle)?,
@@ -293,7 +303,7 @@ impl Node {
         };
         loop_device::resize(&device)?;
         match (kind_of(description)?, mount_of(&device)?) {
-            (Some(kind), Some(mount)) => kind.grow(&device, &mount.point),
+            (Some(kind), Some(mount)) => kind.expand(&device, &mount.point),
             _ => Ok(()),
         }
     }
@@ -312,7 +322,7 @@ impl Node {
                 || name.is_some() && mount.root.file_name() == name
                 || mount.point.starts_with(&folder)
         };
-        let mounts = mounts::below(Path::new("/")).map_err(Status::internal)?;
+        let mounts = mounts::below(Path::new("/"))?;
         if mounts.iter().any(is_user) {
             return Err(in_use());
         }
@@ -335,25 +345,25 @@ impl Node {
 
     /// Lets the file have all its blocks, if the node can spare them. What it has already stays.
     fn take(&self, image: &Path, bytes: u64) -> Result<()> {
-        let _alone = self.space.lock();
+        let _guard = self.space.lock();
         image::reserve(image, bytes, |more| self.keep.admit(self.disk()?, more))
     }
 
-    /// The disk on which volumes lie. What quotas promise is not free, though nothing is there yet.
+    /// The disk on which volumes are stored. What quotas promise is not free, though nothing is there yet.
     fn disk(&self) -> Result<Supply> {
         let all = self.folders.all().into_iter();
         let with_quota = all.filter(|(_, volume)| volume.project.is_some());
         let rest = |handle: String| {
-            let usage = filled(&self.folders.path(&handle).ok()?.join(DATA)).ok()?;
+            let usage = fs_usage(&self.folders.path(&handle).ok()?.join(DATA)).ok()?;
             u64::try_from(usage.bytes?.available).ok()
         };
         let promised: u64 = with_quota.filter_map(|(handle, _)| rest(handle)).sum();
-        let disk = nix::sys::statvfs::statvfs(self.folders.root());
+        let disk = DiskSpace::of(self.folders.root());
         let disk = disk.map_err(|error| Status::internal(error.to_string()))?;
-        let free = disk.blocks_available() * disk.fragment_size();
+        let free = disk.bytes.available;
         Ok(Supply {
             free: free.saturating_sub(promised),
-            all: disk.blocks() * disk.fragment_size(),
+            all: disk.bytes.total,
         })
     }
 }
@@ -367,7 +377,7 @@ fn kind_of(description: &Description) -> Result<Option<&'static Kind>> {
 }
 
 fn mount_of(device: &Path) -> Result<Option<mounts::Mount>> {
-    let all = mounts::below(Path::new("/")).map_err(Status::internal)?;
+    let all = mounts::below(Path::new("/"))?;
     let is_it = |mount: &mounts::Mount| Path::new(&mount.source) == device;
     Ok(all.into_iter().find(is_it))
 }

@@ -1,4 +1,6 @@
 //! PersistentVolumes of the type `local`: a directory of this node, or a disk, which is formatted if nothing is on it.
+//!
+//! Upstream: `pkg/volume/local`.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -8,18 +10,18 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use tonic::Status;
 
-use super::driver::{Abilities, Driver, Form, NodeInfo, Result, Target, Usage, VolumeUse};
-use super::local::filesystem::grow_mounted;
+use super::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use super::exec::{blocking, outcome, run, text};
+use super::local::filesystem::expand_mounted;
 use super::mounts;
-use super::program::{blocking, outcome, run, text};
-use super::usage::filled;
+use super::usage::fs_usage;
 
 /// What a disk gets on which nothing is, as the kubelet formats it.
-const USUAL_TYPE: &str = "ext4";
-/// How much at either end of a disk tells what is on it, in bytes.
-const TELLING_BYTES: u64 = 2 << 20;
+const DEFAULT_FS_TYPE: &str = "ext4";
+/// How much at either end of a disk identifies what is on it, in bytes.
+const SIGNATURE_BYTES: u64 = 2 << 20;
 
-/// See the module's documentation. A volume's context has its `path`.
+/// The driver of `local` PersistentVolumes. A volume's context has its `path`.
 pub(super) struct LocalPath;
 
 #[async_trait]
@@ -28,21 +30,21 @@ impl Driver for LocalPath {
         Ok(NodeInfo::default())
     }
 
-    async fn abilities(&self) -> Result<Abilities> {
-        Ok(Abilities {
+    async fn capabilities(&self) -> Result<Capabilities> {
+        Ok(Capabilities {
             stage: true,
             usage: true,
             expand: true,
-            ..Abilities::default()
+            ..Capabilities::default()
         })
     }
 
     /// Mounts a disk. A directory needs nothing.
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
-        let (path, form) = (path(volume)?, volume.form.clone());
+        let (path, access_type) = (path(volume)?, volume.access_type.clone());
         let staging = staging.to_path_buf();
-        blocking(move || match form {
-            Form::Mount { fs_type, flags, .. } if is_disk(&path)? => {
+        blocking(move || match access_type {
+            AccessType::Mount { fs_type, flags, .. } if is_disk(&path)? => {
                 mount(&path, &fs_type, &flags, &staging)
             }
             _ => Ok(()),
@@ -52,26 +54,26 @@ impl Driver for LocalPath {
 
     async fn unstage(&self, _: &str, staging: &Path) -> Result<()> {
         let staging = staging.to_path_buf();
-        blocking(move || mounts::unmount(&staging).map_err(Status::internal)).await
+        blocking(move || mounts::unmount(&staging).map_err(Status::from)).await
     }
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
-        let (path, form) = (path(volume)?, volume.form.clone());
+        let (path, access_type) = (path(volume)?, volume.access_type.clone());
         let target = target.clone();
-        blocking(move || publish(&path, &form, &target)).await
+        blocking(move || publish(&path, &access_type, &target)).await
     }
 
     async fn unpublish(&self, _: &str, path: &Path) -> Result<()> {
         let path = path.to_path_buf();
-        blocking(move || mounts::take_back(&path).map_err(Status::internal)).await
+        blocking(move || mounts::cleanup_mount_point(&path).map_err(Status::from)).await
     }
 
     /// The administrator has enlarged the disk; its file system follows. A directory and a raw device need nothing.
     async fn expand(&self, volume: &VolumeUse, target: &Target, _: i64) -> Result<i64> {
         let (path, staging) = (path(volume)?, target.staging.clone().unwrap_or_default());
         blocking(move || {
-            if let Some(mount) = mounts::at(&staging).map_err(Status::internal)? {
-                grow_mounted(&mount.fs_type, &path, &staging)?;
+            if let Some(mount) = mounts::at(&staging)? {
+                expand_mounted(&mount.fs_type, &path, &staging)?;
             }
             Ok(0)
         })
@@ -80,7 +82,7 @@ impl Driver for LocalPath {
 
     async fn usage(&self, _: &str, target: &Target) -> Result<Usage> {
         let path = target.path.clone();
-        blocking(move || filled(&path)).await
+        blocking(move || fs_usage(&path)).await
     }
 }
 
@@ -100,37 +102,37 @@ fn is_disk(path: &Path) -> Result<bool> {
     Ok(about.file_type().is_block_device())
 }
 
-fn publish(path: &Path, form: &Form, target: &Target) -> Result<()> {
+fn publish(path: &Path, access_type: &AccessType, target: &Target) -> Result<()> {
     let failed = |error| Status::internal(format!("{}: {error}", target.path.display()));
     let is_disk = is_disk(path)?;
-    let from = match (form, is_disk, &target.staging) {
-        (Form::Block, false, _) => {
-            let told = format!("{} is not a block device", path.display());
-            return Err(Status::invalid_argument(told));
+    let from = match (access_type, is_disk, &target.staging) {
+        (AccessType::Block, false, _) => {
+            let message = format!("{} is not a block device", path.display());
+            return Err(Status::invalid_argument(message));
         }
-        (Form::Mount { .. }, true, Some(staging)) => staging.as_path(),
+        (AccessType::Mount { .. }, true, Some(staging)) => staging.as_path(),
         _ => path,
     };
-    match form {
-        Form::Block => {
+    match access_type {
+        AccessType::Block => {
             let mut options = File::options();
             let file = options.create(true).append(true).open(&target.path);
             file.map(drop).map_err(failed)?;
         }
-        Form::Mount { .. } => std::fs::create_dir_all(&target.path).map_err(failed)?,
+        AccessType::Mount { .. } => std::fs::create_dir_all(&target.path).map_err(failed)?,
     }
-    mounts::bind(from, &target.path, target.read_only).map_err(Status::internal)
+    mounts::bind(from, &target.path, target.read_only).map_err(Status::from)
 }
 
 /// Mounts the disk, after it was formatted if it is empty.
 fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result<()> {
-    if mounts::at(staging).map_err(Status::internal)?.is_some() {
+    if mounts::at(staging)?.is_some() {
         return Ok(());
     }
     let disk = text(disk)?;
     if is_empty(disk)? {
         let fs_type = Some(fs_type).filter(|name| !name.is_empty());
-        format(disk, fs_type.unwrap_or(USUAL_TYPE))?;
+        format(disk, fs_type.unwrap_or(DEFAULT_FS_TYPE))?;
     }
     let mut arguments = vec![disk, text(staging)?];
     let options = flags.join(",");
@@ -163,9 +165,9 @@ fn is_empty(disk: &str) -> Result<bool> {
 fn read_ends(disk: &Path) -> io::Result<()> {
     let mut disk = File::open(disk)?;
     let size = disk.seek(SeekFrom::End(0))?;
-    for begin in [0, size.saturating_sub(TELLING_BYTES)] {
+    for begin in [0, size.saturating_sub(SIGNATURE_BYTES)] {
         disk.seek(SeekFrom::Start(begin))?;
-        io::copy(&mut disk.by_ref().take(TELLING_BYTES), &mut io::sink())?;
+        io::copy(&mut disk.by_ref().take(SIGNATURE_BYTES), &mut io::sink())?;
     }
     Ok(())
 }

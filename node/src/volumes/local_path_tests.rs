@@ -1,7 +1,8 @@
 //! PersistentVolumes of the type `local`, on a directory and on a disk, which is a loop device here.
 
+use node_io::find_program;
+
 use super::*;
-use crate::containerd::find_program;
 use crate::volumes::driver::{AccessMode, Context};
 
 /// A disk for one test.
@@ -41,11 +42,11 @@ impl Drop for Disk {
     }
 }
 
-fn volume(path: &Path, form: Form) -> VolumeUse {
+fn volume(path: &Path, access_type: AccessType) -> VolumeUse {
     let path = path.display().to_string();
     VolumeUse {
         handle: path.clone(),
-        form,
+        access_type,
         mode: AccessMode::ReadWriteOnce,
         context: [("path".to_string(), path)].into(),
         publish_context: Context::new(),
@@ -53,8 +54,8 @@ fn volume(path: &Path, form: Form) -> VolumeUse {
     }
 }
 
-fn mounted() -> Form {
-    Form::Mount {
+fn mounted() -> AccessType {
+    AccessType::Mount {
         fs_type: String::new(),
         flags: vec!["noatime".into()],
         group: None,
@@ -78,13 +79,13 @@ async fn a_disk_is_formatted_once() {
     let volume = volume(&disk.device, mounted());
     let target = target(disk.directory.path());
     let staging = target.staging.clone().expect("staged");
-    for turn in 0..2 {
+    for lock in 0..2 {
         for _ in 0..2 {
             LocalPath.stage(&volume, &staging).await.expect("staged");
             LocalPath.publish(&volume, &target).await.expect("given");
         }
         let file = target.path.join("file");
-        match turn {
+        match lock {
             0 => std::fs::write(&file, "kept").expect("written"),
             _ => assert_eq!(std::fs::read(&file).expect("read"), b"kept"),
         }
@@ -103,20 +104,23 @@ async fn a_file_system_follows_its_disk() {
         let image = File::options().write(true).open(image).expect("opened");
         image.set_len(bytes).expect("a size");
         let device = disk.device.to_str().expect("text");
-        run("losetup", &["--set-capacity", device]).expect("told");
+        run("losetup", &["--set-capacity", device]).expect("success");
     };
     enlarge(320 << 20);
-    let form = Form::Mount {
+    let access_type = AccessType::Mount {
         fs_type: "xfs".into(),
         flags: Vec::new(),
         group: None,
     };
-    let (volume, target) = (volume(&disk.device, form), target(disk.directory.path()));
+    let (volume, target) = (
+        volume(&disk.device, access_type),
+        target(disk.directory.path()),
+    );
     let staging = target.staging.clone().expect("staged");
     LocalPath.stage(&volume, &staging).await.expect("staged");
     enlarge(640 << 20);
     LocalPath.expand(&volume, &target, 0).await.expect("grown");
-    let bytes = filled(&staging).expect("measured").bytes.expect("bytes");
+    let bytes = fs_usage(&staging).expect("measured").bytes.expect("bytes");
     assert!(bytes.total > 500 << 20, "{bytes:?}");
 }
 
@@ -124,7 +128,7 @@ async fn a_file_system_follows_its_disk() {
 async fn a_disk_may_be_given_as_it_is() {
     let Some(disk) = Disk::new() else { return };
     let target = target(disk.directory.path());
-    let volume = volume(&disk.device, Form::Block);
+    let volume = volume(&disk.device, AccessType::Block);
     LocalPath.publish(&volume, &target).await.expect("given");
     assert!(is_disk(&target.path).expect("there"));
     LocalPath.unpublish("", &target.path).await.expect("taken");
@@ -135,15 +139,15 @@ async fn a_disk_may_be_given_as_it_is() {
 async fn what_is_not_there_or_no_disk_is_refused() {
     let directory = tempfile::tempdir().expect("a directory");
     let target = target(directory.path());
-    let check = async |path: &Path, form: Form, expect: String| {
-        let refused = LocalPath.publish(&volume(path, form), &target).await;
+    let check = async |path: &Path, access_type: AccessType, expect: String| {
+        let refused = LocalPath.publish(&volume(path, access_type), &target).await;
         assert_eq!(refused.expect_err("refused").message(), expect);
     };
     let absent = directory.path().join("absent");
-    let told = format!("path \"{}\" does not exist", absent.display());
-    check(&absent, mounted(), told).await;
-    let told = format!("{} is not a block device", directory.path().display());
-    check(directory.path(), Form::Block, told).await;
+    let message = format!("path \"{}\" does not exist", absent.display());
+    check(&absent, mounted(), message).await;
+    let message = format!("{} is not a block device", directory.path().display());
+    check(directory.path(), AccessType::Block, message).await;
 }
 
 /// `blkid` says of it what it says of an empty disk.

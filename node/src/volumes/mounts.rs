@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
+use super::MountError;
+
 const NONE: Option<&str> = None;
 
 /// A line of the kernel's table.
@@ -23,8 +25,8 @@ pub(super) struct Mount {
 }
 
 /// All mounts at or below a path, in the order in which they were made.
-pub(super) fn below(path: &Path) -> Result<Vec<Mount>, String> {
-    let table = std::fs::read("/proc/self/mountinfo").map_err(|e| e.to_string())?;
+pub(super) fn below(path: &Path) -> Result<Vec<Mount>, MountError> {
+    let table = std::fs::read("/proc/self/mountinfo").map_err(MountError::MountInfo)?;
     // Others may have mounted something at a path that is no UTF-8.
     let table = String::from_utf8_lossy(&table);
     let all = table.lines().filter_map(parse);
@@ -32,13 +34,13 @@ pub(super) fn below(path: &Path) -> Result<Vec<Mount>, String> {
 }
 
 /// What is mounted at exactly this path.
-pub(super) fn at(path: &Path) -> Result<Option<Mount>, String> {
+pub(super) fn at(path: &Path) -> Result<Option<Mount>, MountError> {
     let all = below(path)?;
     Ok(all.into_iter().rfind(|mount| mount.point == path))
 }
 
 /// Whether something is mounted at exactly this path.
-pub(super) fn is_mount_point(path: &Path) -> Result<bool, String> {
+pub(super) fn is_mount_point(path: &Path) -> Result<bool, MountError> {
     Ok(at(path)?.is_some())
 }
 
@@ -69,7 +71,7 @@ fn unescape(text: &str) -> String {
 }
 
 /// Shows `from` at `to` as well, which exists; unless something is mounted there already.
-pub(super) fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), String> {
+pub(super) fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), MountError> {
     let found = at(to)?;
     if found
         .as_ref()
@@ -77,7 +79,11 @@ pub(super) fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), String
     {
         return Ok(());
     }
-    let failed = |e| format!("bind {} to {}: {e}", from.display(), to.display());
+    let failed = |source| MountError::Bind {
+        from: from.into(),
+        to: to.into(),
+        source,
+    };
     if found.is_none() {
         let flags = MsFlags::MS_BIND;
         nix::mount::mount(Some(from), to, NONE, flags, NONE).map_err(failed)?;
@@ -85,14 +91,14 @@ pub(super) fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), String
     if read_only {
         // The kernel takes this only from a mount that is there.
         let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-        let flags = flags | forbidden(to);
+        let flags = flags | restrictions(to);
         nix::mount::mount(NONE, to, NONE, flags, NONE).map_err(failed)?;
     }
     Ok(())
 }
 
 /// What a mount forbids already. A change that does not say it again allows it.
-fn forbidden(path: &Path) -> MsFlags {
+fn restrictions(path: &Path) -> MsFlags {
     let now = statvfs(path).map_or(FsFlags::empty(), |about| about.flags());
     let all = [
         (FsFlags::ST_NOSUID, MsFlags::MS_NOSUID),
@@ -104,7 +110,7 @@ fn forbidden(path: &Path) -> MsFlags {
 }
 
 /// Takes away all that is mounted at the path, and nothing below; whoever still has a file open there keeps it until it is closed.
-pub(super) fn unmount(path: &Path) -> Result<(), String> {
+pub(super) fn unmount(path: &Path) -> Result<(), MountError> {
     while at(path)?.is_some() {
         detach(path)?;
     }
@@ -112,32 +118,37 @@ pub(super) fn unmount(path: &Path) -> Result<(), String> {
 }
 
 /// Unmounts everything at or below a path, the innermost first.
-pub(super) fn unmount_below(path: &Path) -> Result<(), String> {
+pub(super) fn unmount_below(path: &Path) -> Result<(), MountError> {
     let mut all = below(path)?;
     all.sort_by_key(|mount| std::cmp::Reverse(mount.point.components().count()));
     all.iter().try_for_each(|mount| detach(&mount.point))
 }
 
 /// Ends what was mounted or bound for one pod, and removes the path. Only what is empty is removed: never data.
-pub(crate) fn take_back(path: &Path) -> Result<(), String> {
+pub(crate) fn cleanup_mount_point(path: &Path) -> Result<(), MountError> {
     unmount(path)?;
     let removed = match std::fs::symlink_metadata(path) {
         Ok(about) if about.is_dir() => std::fs::remove_dir(path),
         Ok(about) if about.len() == 0 => std::fs::remove_file(path),
-        Ok(_) => return Err(format!("{} is not empty", path.display())),
+        Ok(_) => return Err(MountError::NotEmpty(path.into())),
         Err(error) => Err(error),
     };
     match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(format!("{}: {error}", path.display()))
+            Err(MountError::RemoveMountPoint {
+                path: path.into(),
+                source: error,
+            })
         }
         _ => Ok(()),
     }
 }
 
-fn detach(point: &Path) -> Result<(), String> {
-    nix::mount::umount2(point, MntFlags::MNT_DETACH)
-        .map_err(|e| format!("unmount {}: {e}", point.display()))
+fn detach(point: &Path) -> Result<(), MountError> {
+    nix::mount::umount2(point, MntFlags::MNT_DETACH).map_err(|source| MountError::Unmount {
+        path: point.into(),
+        source,
+    })
 }
 
 #[cfg(test)]
@@ -193,7 +204,7 @@ mod tests {
         }
         for _ in 0..2 {
             unmount(&to).expect("unmounted");
-            assert_eq!(at(&to), Ok(None));
+            assert_eq!(at(&to).expect("mountinfo"), None);
         }
         assert!(from.join("file").exists());
     }

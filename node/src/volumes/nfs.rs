@@ -1,4 +1,6 @@
 //! NFS: a directory of a server, mounted for each pod that uses it. For PersistentVolumes and for volumes of pods.
+//!
+//! Upstream: `pkg/volume/nfs`.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -7,17 +9,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tonic::Status;
 
-use super::driver::{Abilities, Driver, Form, NodeInfo, Result, Target, Usage, VolumeUse};
+use super::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use super::exec::{blocking, command, complaint, text};
 use super::mounts;
-use super::program::{blocking, command, complaint, text};
-use super::usage::filled;
+use super::usage::fs_usage;
 
 /// What mounts NFS for `mount`.
 const HELPER: &str = "mount.nfs";
-/// How long a server may take to answer, as the kubelet's mounts.
-const LIMIT: Duration = Duration::from_secs(120);
+/// How long a server may take to respond, as the kubelet's mounts.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// See the module's documentation. A volume's context has its `server` and `path`.
+/// The driver of NFS volumes. A volume's context has its `server` and `path`.
 pub(super) struct Nfs;
 
 #[async_trait]
@@ -26,10 +28,10 @@ impl Driver for Nfs {
         Ok(NodeInfo::default())
     }
 
-    async fn abilities(&self) -> Result<Abilities> {
-        Ok(Abilities {
+    async fn capabilities(&self) -> Result<Capabilities> {
+        Ok(Capabilities {
             usage: true,
-            ..Abilities::default()
+            ..Capabilities::default()
         })
     }
 
@@ -42,13 +44,10 @@ impl Driver for Nfs {
     }
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
-        let Form::Mount { flags, .. } = &volume.form else {
+        let AccessType::Mount { flags, .. } = &volume.access_type else {
             return Err(Status::invalid_argument("NFS has no block devices"));
         };
-        if mounts::at(&target.path)
-            .map_err(Status::internal)?
-            .is_some()
-        {
+        if mounts::at(&target.path)?.is_some() {
             return Ok(());
         }
         // `mount` itself would not say what is missing.
@@ -71,7 +70,7 @@ impl Driver for Nfs {
 
     async fn unpublish(&self, _: &str, path: &Path) -> Result<()> {
         let path = path.to_path_buf();
-        blocking(move || mounts::take_back(&path).map_err(Status::internal)).await
+        blocking(move || mounts::cleanup_mount_point(&path).map_err(Status::from)).await
     }
 
     async fn expand(&self, _: &VolumeUse, _: &Target, _: i64) -> Result<i64> {
@@ -80,7 +79,7 @@ impl Driver for Nfs {
 
     async fn usage(&self, _: &str, target: &Target) -> Result<Usage> {
         let path = target.path.clone();
-        blocking(move || filled(&path)).await
+        blocking(move || fs_usage(&path)).await
     }
 }
 
@@ -92,8 +91,8 @@ fn source(volume: &VolumeUse) -> Result<String> {
     let (server, path) = (get("server")?, get("path")?);
     // To `mount` that is an option, and pods name servers.
     if server.starts_with('-') {
-        let told = format!("{server:?} is no name of an NFS server");
-        return Err(Status::invalid_argument(told));
+        let message = format!("{server:?} is not a valid NFS server name");
+        return Err(Status::invalid_argument(message));
     }
     // As `mount` wants an address of IPv6.
     let is_bare = server.contains(':') && !server.starts_with('[');
@@ -109,20 +108,20 @@ fn options(flags: &[String], read_only: bool) -> String {
     all.join(",")
 }
 
-/// Runs `mount`; a server that does not answer costs no thread, and no longer than the limit.
+/// Runs `mount`; a server that does not respond costs no thread, and no longer than the limit.
 async fn mount(arguments: &[&str]) -> Result<()> {
     let mut command = tokio::process::Command::from(command("mount", arguments)?);
     let command = command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(LIMIT, command.output()).await;
+    let output = tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await;
     let output = output
-        .map_err(|_| Status::deadline_exceeded("the NFS server did not answer in time"))?
+        .map_err(|_| Status::deadline_exceeded("the NFS server did not respond in time"))?
         .map_err(|error| Status::internal(format!("mount: {error}")))?;
     match output.status.success() {
         true => Ok(()),
         false => {
-            let told = String::from_utf8_lossy(&output.stderr);
+            let message = String::from_utf8_lossy(&output.stderr);
             let ended = output.status.to_string();
-            Err(Status::internal(complaint("mount", &ended, &told)))
+            Err(Status::internal(complaint("mount", &ended, &message)))
         }
     }
 }
@@ -136,7 +135,7 @@ mod tests {
         let text = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
         VolumeUse {
             handle: "v".into(),
-            form: Form::Block,
+            access_type: AccessType::Block,
             mode: AccessMode::ReadWriteMany,
             context: context.iter().map(text).collect(),
             publish_context: Context::new(),

@@ -1,4 +1,6 @@
 //! Who may read a volume: permission bits and the pod's fsGroup.
+//!
+//! Upstream: `pkg/volume/volume_linux.go`.
 
 use std::ffi::{CStr, CString};
 use std::fs::{File, Metadata};
@@ -10,8 +12,8 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, chownat, openat};
 
-/// How deep a volume is given to a group. Each level takes open files and room on the stack, and pods may go as deep as they like.
-const DEEPEST: usize = 200;
+/// How deep a volume is given to a group. Each level takes open files and stack space, and pods may go as deep as they like.
+const MAX_DEPTH: usize = 200;
 
 /// Everyone may write, as in an emptyDir.
 pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
@@ -31,7 +33,7 @@ pub(super) fn open_if_unused(path: &Path) -> io::Result<()> {
 
 /// Gives a tree to the group, as Kubernetes does for fsGroup: readable for it (writable too unless `read_only`), and what is created
 /// below belongs to it as well.
-pub(super) fn give_to_group(path: &Path, group: Option<i64>, read_only: bool) -> io::Result<()> {
+pub(super) fn apply_fs_group(path: &Path, group: Option<i64>, read_only: bool) -> io::Result<()> {
     let Some(gid) = group.and_then(|g| u32::try_from(g).ok()) else {
         return Ok(());
     };
@@ -40,10 +42,14 @@ pub(super) fn give_to_group(path: &Path, group: Option<i64>, read_only: bool) ->
 
 /// The same for a volume that outlives its pods. With `only_if_needed` nothing happens if the volume's own directory is the group's, as it
 /// is after all that is in it.
-pub(super) fn give_volume(path: &Path, group: i64, only_if_needed: bool) -> io::Result<()> {
+pub(super) fn set_volume_ownership(
+    path: &Path,
+    group: i64,
+    only_if_needed: bool,
+) -> io::Result<()> {
     let gid = u32::try_from(group).map_err(io::Error::other)?;
     let about = std::fs::symlink_metadata(path)?;
-    let is_given = about.gid() == gid && with_rights(&about, false) == about.mode();
+    let is_given = about.gid() == gid && with_group_permissions(&about, false) == about.mode();
     if only_if_needed && is_given {
         return Ok(());
     }
@@ -67,7 +73,7 @@ fn give_all(
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = File::from(openat(parent, name, flags, Mode::empty())?);
     let about = file.metadata()?;
-    if about.is_dir() && depth < DEEPEST {
+    if about.is_dir() && depth < MAX_DEPTH {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = openat(&file, ".", flags, Mode::empty())?;
         for entry in Dir::read_from(&directory)? {
@@ -84,13 +90,13 @@ fn give_all(
     }
     if let Err(error) = give(&file, &about, gid, read_only) {
         let name = name.to_string_lossy();
-        tracing::debug!(%error, %name, "a file cannot be given to the pod's group");
+        tracing::debug!(%error, %name, "failed to apply fsGroup to a file");
     }
     Ok(())
 }
 
 fn give(file: &File, about: &Metadata, gid: u32, read_only: bool) -> io::Result<()> {
-    let mode = with_rights(about, read_only);
+    let mode = with_group_permissions(about, read_only);
     let is_right = about.is_symlink() || about.mode() == mode;
     if about.gid() == gid && is_right {
         return Ok(());
@@ -104,11 +110,11 @@ fn give(file: &File, about: &Metadata, gid: u32, read_only: bool) -> io::Result<
     std::fs::set_permissions(place, std::fs::Permissions::from_mode(mode & 0o7777))
 }
 
-/// The mode with the group's rights.
-fn with_rights(about: &Metadata, read_only: bool) -> u32 {
-    let rights = if read_only { 0o440 } else { 0o660 };
+/// The mode with the group's permissions.
+fn with_group_permissions(about: &Metadata, read_only: bool) -> u32 {
+    let permissions = if read_only { 0o440 } else { 0o660 };
     let of_directory = if about.is_dir() { 0o2110 } else { 0 };
-    about.mode() | rights | of_directory
+    about.mode() | permissions | of_directory
 }
 
 #[cfg(test)]
@@ -125,16 +131,16 @@ mod tests {
         let file = volume.path().join("file");
         std::fs::write(&file, "").expect("written");
         let group = || std::fs::metadata(&file).expect("a file").gid();
-        give_volume(volume.path(), 1234, true).expect("given");
+        set_volume_ownership(volume.path(), 1234, true).expect("given");
         assert_eq!(group(), 1234);
         let mode = std::fs::metadata(volume.path())
             .expect("a directory")
             .mode();
         assert_eq!(mode & 0o7770, 0o2770);
         std::os::unix::fs::chown(&file, None, Some(0)).expect("changed");
-        give_volume(volume.path(), 1234, true).expect("nothing to do");
+        set_volume_ownership(volume.path(), 1234, true).expect("nothing to do");
         assert_eq!(group(), 0);
-        give_volume(volume.path(), 1234, false).expect("given");
+        set_volume_ownership(volume.path(), 1234, false).expect("given");
         assert_eq!(group(), 1234);
     }
 }

@@ -4,28 +4,33 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 
+use super::{Cause, MountError};
+
 const NONE: Option<&str> = None;
 
 /// Lets mounts below the path pass between the node and containers, which systemd allows everywhere and a node inside a container does
 /// not. Runtimes refuse such containers otherwise.
-pub(crate) fn share(path: &Path) -> Result<(), String> {
-    let failed = |error: &dyn std::fmt::Display| format!("share {}: {error}", path.display());
+pub(crate) fn share(path: &Path) -> Result<(), MountError> {
+    let failed = |source: Cause| MountError::Share {
+        path: path.into(),
+        source,
+    };
     // A hostPath that is not there yet is made by the runtime, on the mount of its nearest ancestor.
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
-    let resolved = std::fs::canonicalize(existing).map_err(|e| failed(&e))?;
-    let table = std::fs::read("/proc/self/mountinfo").map_err(|e| failed(&e))?;
+    let resolved = std::fs::canonicalize(existing).map_err(|e| failed(e.into()))?;
+    let table = std::fs::read("/proc/self/mountinfo").map_err(MountError::MountInfo)?;
     let table = String::from_utf8_lossy(&table);
     // Runtimes look at the path as it is written, also where it leads through a link.
     for path in [path, &resolved] {
         if let Some((point, false)) = holder(&table, path) {
             nix::mount::mount(NONE, point, NONE, MsFlags::MS_SHARED, NONE)
-                .map_err(|e| failed(&e))?;
+                .map_err(|e| failed(e.into()))?;
         }
     }
     Ok(())
 }
 
-/// The mount on which the path lies, and whether it is shared.
+/// The mount that contains the path, and whether it is shared.
 fn holder<'a>(table: &'a str, path: &Path) -> Option<(&'a Path, bool)> {
     let mounts = table.lines().filter_map(|line| {
         let (own, _) = line.split_once(" - ")?;
@@ -34,7 +39,7 @@ fn holder<'a>(table: &'a str, path: &Path) -> Option<(&'a Path, bool)> {
         let is_shared = fields.any(|field| field.starts_with("shared:"));
         Some((point, is_shared))
     });
-    // Of several at one place the last one counts.
+    // Of several at one path the last one counts.
     let above = mounts.filter(|(point, _)| path.starts_with(point));
     above.max_by_key(|(point, _)| point.components().count())
 }

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use super::MountError;
 use super::local::loop_device;
 use super::mounts::{self, Mount};
 
 /// Disks that the machine's owner has mounted there stay.
-pub(crate) fn release(folder: &Path) -> Result<(), String> {
+pub(crate) fn release(folder: &Path) -> Result<(), MountError> {
     let devices = loop_device::below(folder);
     let is_ours = |mount: &&Mount| {
         let is_volume = devices
@@ -18,7 +19,10 @@ pub(crate) fn release(folder: &Path) -> Result<(), String> {
         mounts::unmount(&mount.point)?;
     }
     for (device, file) in &devices {
-        loop_device::detach(device, file).map_err(|error| error.to_string())?;
+        loop_device::detach(device, file).map_err(|error| MountError::Detach {
+            device: device.into(),
+            source: error.into(),
+        })?;
     }
     Ok(())
 }

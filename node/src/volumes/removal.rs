@@ -1,4 +1,6 @@
 //! Removes directories of pods and volumes without ever entering what is mounted in them: what is still there keeps its data.
+//!
+//! Upstream: `pkg/util/removeall`.
 
 use std::ffi::CStr;
 use std::io;
@@ -12,8 +14,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// How deep it goes. Each level takes open files and room on the stack, and pods may go as deep as they like.
-const DEEPEST: usize = 100;
+/// How deep it goes. Each level takes open files and stack space, and pods may go as deep as they like.
+const MAX_DEPTH: usize = 100;
 
 /// Removes a directory and all that is in it; a missing one is fine. Stops with an error at the first mount: the kernel refuses to open
 /// a directory behind one, and to unlink what is mounted on.
@@ -30,7 +32,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     remove_at(parent.as_fd(), &name, None, 0)
 }
 
-/// `top` is the directory at depth 0, to which everything comes that lies too deep.
+/// `top` is the directory at depth 0, to which everything comes that is nested too deep.
 fn remove_at(
     parent: BorrowedFd<'_>,
     name: &CStr,
@@ -42,7 +44,7 @@ fn remove_at(
         Err(Errno::ISDIR | Errno::PERM) => {}
         Err(error) => return Err(explain(name, error)),
     }
-    if let Some(top) = top.filter(|_| depth > DEEPEST) {
+    if let Some(top) = top.filter(|_| depth > MAX_DEPTH) {
         return bring_up(parent, name, top);
     }
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -107,7 +109,7 @@ mod tests {
     fn depth_does_not_matter() {
         let directory = tempfile::tempdir().expect("a directory");
         let tree = directory.path().join("tree");
-        std::fs::create_dir_all(tree.join("d/".repeat(5 * DEEPEST / 2))).expect("made");
+        std::fs::create_dir_all(tree.join("d/".repeat(5 * MAX_DEPTH / 2))).expect("made");
         remove(&tree).expect("removed");
         assert!(!tree.exists());
     }

@@ -1,4 +1,6 @@
 //! The SELinux label with which a pod's volume can be mounted as a whole, so that no file has to be labelled.
+//!
+//! Upstream: `pkg/volume/util/selinux.go`.
 
 use std::path::Path;
 

@@ -1,5 +1,7 @@
-//! subPath mounts: a part of a volume, bound to a place of its own so that no symbolic link made in the volume by a container can
+//! subPath mounts: a part of a volume, bound to a path of its own so that no symbolic link made in the volume by a container can
 //! lead out of it.
+//!
+//! Upstream: `pkg/volume/util/subpath`.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -8,35 +10,38 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::MsFlags;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat};
 
+use super::{Cause, MountError};
+
 /// Binds `volume/subpath` to `target` and gives the target back; a missing directory is created. The kernel resolves the path and
 /// refuses whatever would leave the volume.
-pub(crate) fn bind(volume: &Path, subpath: &str, target: &Path) -> Result<PathBuf, String> {
-    let failed = |e: &dyn std::fmt::Display| {
-        format!("failed to prepare subPath for volumeMount \"{subpath}\": {e}")
+pub(crate) fn bind(volume: &Path, subpath: &str, target: &Path) -> Result<PathBuf, MountError> {
+    let failed = |source: Cause| MountError::SubPath {
+        subpath: subpath.into(),
+        source,
     };
     if volume.is_file() {
-        return Err(failed(&"the volume is a file"));
+        return Err(failed("the volume is a file".into()));
     }
     let root = open(
         volume,
         OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC,
         Mode::empty(),
     )
-    .map_err(|e| failed(&e))?;
-    let part = resolve(&root, volume, subpath).map_err(|e| failed(&e))?;
+    .map_err(|e| failed(e.into()))?;
+    let part = resolve(&root, volume, subpath).map_err(|e| failed(e.into()))?;
     let is_directory =
-        fstat(&part).map_err(|e| failed(&e))?.st_mode & libc::S_IFMT == libc::S_IFDIR;
+        fstat(&part).map_err(|e| failed(e.into()))?.st_mode & libc::S_IFMT == libc::S_IFDIR;
     if let Some(parent) = target.parent() {
-        std::fs::create_dir_all(parent).map_err(|e| failed(&e))?;
+        std::fs::create_dir_all(parent).map_err(|e| failed(e.into()))?;
     }
     if is_directory {
-        std::fs::create_dir_all(target).map_err(|e| failed(&e))?;
+        std::fs::create_dir_all(target).map_err(|e| failed(e.into()))?;
     } else {
         std::fs::File::options()
             .create(true)
             .append(true)
             .open(target)
-            .map_err(|e| failed(&e))?;
+            .map_err(|e| failed(e.into()))?;
     }
     // What an earlier run of the container had here is dead.
     let _ = nix::mount::umount2(target, nix::mount::MntFlags::MNT_DETACH);
@@ -49,7 +54,7 @@ pub(crate) fn bind(volume: &Path, subpath: &str, target: &Path) -> Result<PathBu
         flags,
         None::<&str>,
     )
-    .map_err(|e| failed(&e))?;
+    .map_err(|e| failed(e.into()))?;
     Ok(target.to_path_buf())
 }
 
@@ -92,7 +97,7 @@ fn create(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<()> {
         };
         below = openat2(&below, part, how)?;
         if made {
-            // The process's umask has taken rights away.
+            // The process's umask has removed permissions.
             let own = format!("/proc/self/fd/{}", below.as_raw_fd());
             fchmodat(AT_FDCWD, own.as_str(), mode, FchmodatFlags::FollowSymlink)?;
         }

@@ -4,15 +4,16 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 
+use super::MountError;
 use super::mounts;
 
 /// Mounts a tmpfs, of `limit` bytes if given, unless one is there already. True if it is new; its mode is then 1777.
-pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, String> {
+pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, MountError> {
     mount_once(path, "tmpfs", limit.map(|bytes| format!("size={bytes}")))
 }
 
 /// Mounts huge pages of `size` bytes each, unless they are there already. True if they are new; their mode is then 0777.
-pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<bool, String> {
+pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<bool, MountError> {
     mount_once(
         path,
         "hugetlbfs",
@@ -20,12 +21,16 @@ pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<bool, String> {
     )
 }
 
-fn mount_once(path: &Path, kind: &str, options: Option<String>) -> Result<bool, String> {
+fn mount_once(path: &Path, kind: &str, options: Option<String>) -> Result<bool, MountError> {
     if mounts::is_mount_point(path)? {
         return Ok(false);
     }
     let (none, options) = (MsFlags::empty(), options.as_deref());
     nix::mount::mount(Some(kind), path, Some(kind), none, options)
         .map(|()| true)
-        .map_err(|e| format!("mount {kind} on {}: {e}", path.display()))
+        .map_err(|source| MountError::Mount {
+            fs_type: kind.into(),
+            target: path.into(),
+            source,
+        })
 }

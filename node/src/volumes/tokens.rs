@@ -1,4 +1,6 @@
 //! Service-account tokens for pods: asked of the API, bound to the pod, kept until most of their time is over.
+//!
+//! Upstream: `pkg/kubelet/token`.
 
 use std::collections::HashMap;
 
@@ -10,6 +12,7 @@ use k8s_openapi::jiff;
 use kube::api::{Api, PostParams};
 use parking_lot::Mutex;
 
+use super::OperationError;
 use crate::pod::spec;
 
 /// How long a token is valid unless the pod asks for another time, in seconds.
@@ -34,19 +37,19 @@ struct Token {
 /// Tokens that pods hold now.
 pub(crate) struct Tokens {
     client: kube::Client,
-    held: Mutex<HashMap<Key, Token>>,
+    cached: Mutex<HashMap<Key, Token>>,
 }
 
 impl Tokens {
     pub(crate) fn new(client: kube::Client) -> Tokens {
         Tokens {
             client,
-            held: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
     pub(super) fn forget(&self, pod_uid: &str) {
-        self.held.lock().retain(|(uid, _, _), _| uid != pod_uid);
+        self.cached.lock().retain(|(uid, _, _), _| uid != pod_uid);
     }
 
     /// A valid token for a driver, and until when it is valid.
@@ -55,7 +58,7 @@ impl Tokens {
         pod: &Pod,
         audience: &str,
         seconds: Option<i64>,
-    ) -> Result<(String, Timestamp), String> {
+    ) -> Result<(String, Timestamp), OperationError> {
         let seconds = seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS);
         let (token, _) = self.valid(pod, audience.to_string(), seconds).await?;
         Ok((token.text, token.expires))
@@ -66,7 +69,7 @@ impl Tokens {
         &self,
         pod: &Pod,
         projection: &ServiceAccountTokenProjection,
-    ) -> Result<(String, Timestamp), String> {
+    ) -> Result<(String, Timestamp), OperationError> {
         let audience = projection.audience.clone().unwrap_or_default();
         let seconds = projection
             .expiration_seconds
@@ -80,26 +83,23 @@ impl Tokens {
         pod: &Pod,
         audience: String,
         seconds: i64,
-    ) -> Result<(Token, Timestamp), String> {
+    ) -> Result<(Token, Timestamp), OperationError> {
         let key = (spec::uid(pod).to_string(), audience, seconds);
         let now = Timestamp::now();
-        let held = self.held.lock().get(&key).cloned();
+        let cached = self.cached.lock().get(&key).cloned();
         let is_fresh = |t: &&Token| now < t.refresh_at && !t.issued.has_stepped();
-        if let Some(token) = held.as_ref().filter(is_fresh) {
+        if let Some(token) = cached.as_ref().filter(is_fresh) {
             return Ok((token.clone(), token.refresh_at));
         }
         match self.request(pod, &key.1, seconds, now).await {
             Ok(token) => {
-                self.held.lock().insert(key, token.clone());
+                self.cached.lock().insert(key, token.clone());
                 let refresh_at = token.refresh_at;
                 Ok((token, refresh_at))
             }
-            Err(error) => match held.filter(|t| now < t.expires) {
+            Err(error) => match cached.filter(|t| now < t.expires) {
                 Some(token) => Ok((token, now + RETRY)),
-                None => Err(format!(
-                    "failed to fetch token: {}",
-                    crate::api::message(&error)
-                )),
+                None => Err(OperationError::Token(Box::new(error))),
             },
         }
     }
@@ -130,12 +130,12 @@ impl Tokens {
             }),
             ..Default::default()
         };
-        let answer = api
+        let response = api
             .create_token_request(&account, &PostParams::default(), &request)
             .await?;
-        let status = answer.status.unwrap_or_default();
+        let status = response.status.unwrap_or_default();
         // Not from the time of expiry: that is by the master's clock, which may differ from ours.
-        let granted = answer.spec.and_then(|spec| spec.expiration_seconds);
+        let granted = response.spec.and_then(|spec| spec.expiration_seconds);
         let lifetime = SignedDuration::from_secs(granted.unwrap_or(seconds));
         // Renewed after four fifths of its time.
         let age = (lifetime * 4 / 5).min(MAX_AGE);

@@ -1,30 +1,27 @@
 //! How full the file system at a path is.
+//!
+//! Upstream: `pkg/volume/metrics_statfs.go`.
 
 use std::path::Path;
 
+use disk_space::DiskSpace;
 use tonic::Status;
 
 use super::driver::{Amount, Result, Usage};
 
-/// Asks the file system that is mounted there, or that the path lies on.
-pub(super) fn filled(path: &Path) -> Result<Usage> {
-    let disk = nix::sys::statvfs::statvfs(path);
+/// Asks the file system that is mounted there, or that contains the path.
+pub(super) fn fs_usage(path: &Path) -> Result<Usage> {
+    let disk = DiskSpace::of(path);
     let disk = disk.map_err(|error| Status::internal(format!("{}: {error}", path.display())))?;
-    let amount = |all: u64, free: u64, available: u64, unit: u64| Amount {
-        total: signed(all * unit),
-        used: signed(all.saturating_sub(free) * unit),
-        available: signed(available * unit),
+    let amount = |usage: disk_space::Usage| Amount {
+        total: signed(usage.total),
+        used: signed(usage.used()),
+        available: signed(usage.available),
     };
-    let (unit, free, available) = (
-        disk.fragment_size(),
-        disk.blocks_free(),
-        disk.blocks_available(),
-    );
-    let (inodes, free_inodes) = (disk.files(), disk.files_free());
     Ok(Usage {
-        bytes: Some(amount(disk.blocks(), free, available, unit)),
-        inodes: Some(amount(inodes, free_inodes, disk.files_available(), 1)),
-        trouble: None,
+        bytes: Some(amount(disk.bytes)),
+        inodes: Some(amount(disk.inodes)),
+        condition_message: None,
     })
 }
 

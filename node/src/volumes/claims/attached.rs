@@ -2,7 +2,7 @@
 //!
 //! The node says which volumes it uses before it touches them, and until it has let go of them. It goes on once one state of its object
 //! says both: that it uses the volume, and that the volume is attached. The controller detaches only what is not in use. So a volume is
-//! never detached under a pod, nor written by two nodes. The controller's answers are in the VolumeAttachment.
+//! never detached under a pod, nor written by two nodes. The controller's responses are in the VolumeAttachment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::Claims;
-use super::asked::failed;
-use super::note::Note;
+use super::volume_data::VolumeData;
+use super::volume_to_mount::failed;
 use crate::api;
 use crate::volumes::driver::Context;
 use crate::volumes::{FAILED_MOUNT, Failure};
 
 /// How long an event about a volume that is not attached is awaited, as the kubelet's `podAttachAndMountTimeout`.
-const PATIENCE: Duration = Duration::from_secs(123);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(123);
 /// Wait after the API did not take the node's status.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -44,13 +44,16 @@ fn in_use(node: &Node) -> BTreeSet<String> {
 }
 
 impl Claims {
-    /// Waits until the volume is attached; answers with what the driver needs to know of that.
-    pub(super) async fn attached(&self, note: &Note) -> Result<Context, Failure> {
-        let name = note.unique_name();
+    /// Waits until the volume is attached; returns what the driver needs to know of that.
+    pub(super) async fn attached(&self, volume_data: &VolumeData) -> Result<Context, Failure> {
+        let name = volume_data.unique_name();
         let mut node = self.node.clone();
         let attached = node.wait_for(|node| is_attached(node, &name));
-        if tokio::time::timeout(PATIENCE, attached).await.is_err() {
-            let volume = &note.volume;
+        if tokio::time::timeout(ATTACH_TIMEOUT, attached)
+            .await
+            .is_err()
+        {
+            let volume = &volume_data.volume;
             return Err(Failure::Other {
                 reason: FAILED_MOUNT,
                 message: format!(
@@ -59,7 +62,8 @@ impl Claims {
                 ),
             });
         }
-        self.attachment(&note.attachment, &note.spec_name).await
+        self.attachment(&volume_data.attachment, &volume_data.spec_name)
+            .await
     }
 
     /// What the controller was answered when it attached the volume.
@@ -78,13 +82,16 @@ impl Claims {
     }
 
     /// Keeps the node's status true about the volumes that it uses.
-    pub(in crate::volumes) async fn tell_in_use(self: Arc<Self>, stop: CancellationToken) {
+    pub(in crate::volumes) async fn report_volumes_in_use(
+        self: Arc<Self>,
+        stop: CancellationToken,
+    ) {
         let (mut wanted, mut node) = (self.records.in_use(), self.node.clone());
         let nodes: Api<Node> = Api::all(self.client.clone());
         loop {
             let volumes = wanted.borrow_and_update().clone();
             let differs = in_use(&node.borrow_and_update()) != volumes;
-            let told = async {
+            let update = async {
                 if !differs {
                     return Ok(());
                 }
@@ -96,9 +103,9 @@ impl Claims {
                 patched.map(|_| ())
             };
             let next = async {
-                if let Err(error) = told.await {
+                if let Err(error) = update.await {
                     let error = api::message(&error);
-                    tracing::warn!(error, "the volumes in use cannot be told");
+                    tracing::warn!(error, "failed to update the Node's volumesInUse");
                     tokio::time::sleep(RETRY).await;
                     return true;
                 }

@@ -10,6 +10,15 @@ use crate::volumes::driver::{AccessMode, Context};
 const EPHEMERAL: &str = "Ephemeral";
 const PERSISTENT: &str = "Persistent";
 
+/// Why a driver cannot serve an inline volume, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EphemeralError {
+    #[error("volume mode \"Ephemeral\" not supported by driver {driver} (no CSIDriver object)")]
+    NoDriverObject { driver: String },
+    #[error("volume mode \"Ephemeral\" not supported by driver {driver} (only supports {modes:?})")]
+    Unsupported { driver: String, modes: Vec<String> },
+}
+
 /// Who gives a volume's files to the pod's group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GroupPolicy {
@@ -19,7 +28,7 @@ enum GroupPolicy {
     Guess,
 }
 
-/// See the module's documentation.
+/// The settings of a driver's CSIDriver object, with defaults.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Policy {
     /// Whether somebody attaches the driver's volumes to nodes.
@@ -62,16 +71,15 @@ impl Policy {
     }
 
     /// Why the driver has no volumes that live and end with a pod, if so.
-    pub(super) fn allows_ephemeral(&self, driver: &str) -> Result<(), String> {
-        let refusal = format!("volume mode \"{EPHEMERAL}\" not supported by driver {driver}");
-        match &self.lifecycles {
-            None => Err(format!("{refusal} (no CSIDriver object)")),
-            Some(modes) if modes.iter().any(|mode| mode == EPHEMERAL) => Ok(()),
-            Some(modes) if modes.is_empty() => {
-                Err(format!("{refusal} (only supports [\"{PERSISTENT}\"])"))
-            }
-            Some(modes) => Err(format!("{refusal} (only supports {modes:?})")),
-        }
+    pub(super) fn allows_ephemeral(&self, driver: &str) -> Result<(), EphemeralError> {
+        let driver = driver.to_owned();
+        let modes = match &self.lifecycles {
+            None => return Err(EphemeralError::NoDriverObject { driver }),
+            Some(modes) if modes.iter().any(|mode| mode == EPHEMERAL) => return Ok(()),
+            Some(modes) if modes.is_empty() => vec![PERSISTENT.to_owned()],
+            Some(modes) => modes.clone(),
+        };
+        Err(EphemeralError::Unsupported { driver, modes })
     }
 
     /// What the driver wants to know of the pod.
@@ -93,7 +101,7 @@ impl Policy {
     }
 
     /// Whether the agent gives the volume's files to the pod's group.
-    pub(super) fn gives_to_group(&self, fs_type: &str, modes: &[AccessMode]) -> bool {
+    pub(super) fn applies_fs_group(&self, fs_type: &str, modes: &[AccessMode]) -> bool {
         let written_here = || {
             let one_node = [AccessMode::ReadWriteOnce, AccessMode::ReadWriteOncePod];
             modes.iter().any(|mode| one_node.contains(mode))
@@ -130,9 +138,9 @@ mod tests {
         let (once, many) = ([AccessMode::ReadWriteOnce], [AccessMode::ReadWriteMany]);
         let check = |policy: &Policy, expect: [bool; 3]| {
             let found = [
-                policy.gives_to_group("ext4", &once),
-                policy.gives_to_group("", &once),
-                policy.gives_to_group("ext4", &many),
+                policy.applies_fs_group("ext4", &once),
+                policy.applies_fs_group("", &once),
+                policy.applies_fs_group("ext4", &many),
             ];
             assert_eq!(found, expect, "{policy:?}");
         };
@@ -144,17 +152,21 @@ mod tests {
     #[test]
     fn volumes_of_pods_need_a_driver_that_says_so() {
         let check = |policy: Policy, expect: &str| {
-            let found = policy.allows_ephemeral("d").err().unwrap_or_default();
+            let found = policy
+                .allows_ephemeral("d")
+                .err()
+                .map(|e| e.to_string())
+                .unwrap_or_default();
             assert_eq!(found, expect);
         };
-        let refusal = "volume mode \"Ephemeral\" not supported by driver d";
+        let prefix = "volume mode \"Ephemeral\" not supported by driver d";
         check(
             Policy::new(None, &plugin()),
-            &format!("{refusal} (no CSIDriver object)"),
+            &format!("{prefix} (no CSIDriver object)"),
         );
         check(
             policy(json!({"volumeLifecycleModes": ["Persistent"]})),
-            &format!("{refusal} (only supports [\"Persistent\"])"),
+            &format!("{prefix} (only supports [\"Persistent\"])"),
         );
         check(
             policy(json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]})),

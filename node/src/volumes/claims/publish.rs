@@ -1,4 +1,6 @@
 //! The driver's part in giving a volume to a pod: staging, publishing, the pod's group, and what is to be repeated later.
+//!
+//! Upstream: `pkg/volume/csi/csi_mounter.go`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,24 +13,24 @@ use k8s_openapi::jiff;
 use serde_json::json;
 use tonic::{Code, Status};
 
-use super::asked::Asked;
 use super::policy::Policy;
 use super::records::Record;
-use super::{Claims, grow};
+use super::volume_to_mount::VolumeToMount;
+use super::{Claims, expansion};
+use crate::cri::describe;
 use crate::pod::spec;
-use crate::pull::describe;
-use crate::volumes::driver::{Abilities, AccessMode, Context, Driver, Target, VolumeUse};
-use crate::volumes::{Failure, blocking, ownership, selinux, text};
+use crate::volumes::driver::{AccessMode, Capabilities, Context, Driver, Target, VolumeUse};
+use crate::volumes::{Failure, OperationError, blocking, ownership, selinux};
 
 /// How often a driver hears of a pod again that wants to, as with the kubelet.
 const REPUBLISH: SignedDuration = SignedDuration::from_mins(1);
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// One pod's wish for one volume.
-pub(super) struct Work {
+/// The operation that mounts one volume for one pod.
+pub(super) struct MountOperation {
     pub(super) claims: Arc<Claims>,
     pub(super) pod: Pod,
-    pub(super) asked: Asked,
+    pub(super) to_mount: VolumeToMount,
     pub(super) policy: Policy,
     pub(super) publish_context: Context,
     pub(super) record: Record,
@@ -46,12 +48,12 @@ pub(super) fn is_final(status: &Status) -> bool {
     )
 }
 
-impl Work {
+impl MountOperation {
     /// The steps as the kubelet's events name them.
     fn steps(&self) -> (&'static str, &'static str) {
-        if self.asked.block {
+        if self.to_mount.block {
             ("MapVolume.SetUpDevice", "MapVolume.MapPodDevice")
-        } else if self.asked.claim.is_none() {
+        } else if self.to_mount.claim.is_none() {
             // Nothing is staged for it.
             ("MountVolume.SetUp", "MountVolume.SetUp")
         } else {
@@ -60,7 +62,7 @@ impl Work {
     }
 
     fn driver(&self, step: &str) -> Result<Arc<dyn Driver>, Failure> {
-        let name = &self.asked.source.driver;
+        let name = &self.to_mount.source.driver;
         let driver = self.claims.drivers.get(name);
         driver.ok_or_else(|| {
             let who = match step {
@@ -74,7 +76,7 @@ impl Work {
             let why = format!(
                 "kubernetes.io/csi: {who}: driver name {name} not found in the list of registered CSI drivers"
             );
-            self.asked.failed(step, why)
+            self.to_mount.failed(step, why)
         })
     }
 
@@ -82,64 +84,65 @@ impl Work {
     pub(super) async fn run(mut self) -> Result<Record, Failure> {
         let (staging_step, step) = self.steps();
         let (name, uid) = (
-            self.record.note.unique_name(),
+            self.record.volume_data.unique_name(),
             spec::uid(&self.pod).to_string(),
         );
-        let turn = self.claims.turns.of(&name);
-        let _alone = turn.lock().await;
+        let lock = self.claims.locks.of(&name);
+        let _guard = lock.lock().await;
         let mut users = self.claims.records.users(&name).into_iter();
-        if self.asked.modes == [AccessMode::ReadWriteOncePod] && users.any(|user| user != uid) {
+        if self.to_mount.modes == [AccessMode::ReadWriteOncePod] && users.any(|user| user != uid) {
             let why =
                 "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
-            return Err(self.asked.failed("MountVolume.SetUp", why));
+            return Err(self.to_mount.failed("MountVolume.SetUp", why));
         }
         let driver = self.driver(staging_step)?;
-        let abilities = driver.abilities().await;
-        let abilities = abilities.map_err(|e| self.asked.failed(staging_step, describe(&e)))?;
-        let staging = self.stage(&*driver, abilities).await?;
+        let capabilities = driver.capabilities().await;
+        let capabilities =
+            capabilities.map_err(|e| self.to_mount.failed(staging_step, describe(&e)))?;
+        let staging = self.stage(&*driver, capabilities).await?;
         let begun = self.claims.records.begin(&uid, &mut self.record);
-        if !begun.map_err(|error| self.asked.failed(step, error))? {
+        if !begun.map_err(|error| self.to_mount.failed(step, error))? {
             // Nobody else may have the volume now.
             self.claims.release(name);
-            return Err("the pod has ended".to_string().into());
+            return Err(OperationError::PodTerminated.into());
         }
-        self.publish(&*driver, abilities, staging).await?;
-        self.give_to_group(abilities).await?;
-        let grow_at = self.grow(&*driver, abilities).await?;
-        self.noted(grow_at)
+        self.publish(&*driver, capabilities, staging).await?;
+        self.apply_fs_group(capabilities).await?;
+        let expand_at = self.expand(&*driver, capabilities).await?;
+        self.saved(expand_at)
     }
 
-    /// Asks the driver again for a volume that the pod has, or lets the volume grow, or both.
+    /// Asks the driver again for a volume that the pod has, or expands the volume, or both.
     pub(super) async fn renew(mut self, publish: bool) -> Result<Record, Failure> {
         let step = self.steps().1;
-        let turn = self.claims.turns.of(&self.record.note.unique_name());
-        let _alone = turn.lock().await;
+        let lock = self.claims.locks.of(&self.record.volume_data.unique_name());
+        let _guard = lock.lock().await;
         let uid = spec::uid(&self.pod);
-        let Some(record) = self.claims.records.get(uid, &self.asked.volume) else {
+        let Some(record) = self.claims.records.get(uid, &self.to_mount.volume) else {
             return Ok(self.record);
         };
         self.record = record;
         let driver = self.driver(step)?;
-        let abilities = driver.abilities().await;
-        let abilities = abilities.map_err(|e| self.asked.failed(step, describe(&e)))?;
+        let capabilities = driver.capabilities().await;
+        let capabilities = capabilities.map_err(|e| self.to_mount.failed(step, describe(&e)))?;
         if publish {
-            let places = &self.claims.records.places;
-            let is_staged = abilities.stage && self.asked.claim.is_some();
-            let staging = is_staged.then(|| places.staging(&self.record.note));
-            self.publish(&*driver, abilities, staging).await?;
+            let paths = &self.claims.records.paths;
+            let is_staged = capabilities.stage && self.to_mount.claim.is_some();
+            let staging = is_staged.then(|| paths.staging(&self.record.volume_data));
+            self.publish(&*driver, capabilities, staging).await?;
         }
-        let grow_at = self.grow(&*driver, abilities).await?;
-        self.noted(grow_at)
+        let expand_at = self.expand(&*driver, capabilities).await?;
+        self.saved(expand_at)
     }
 
-    /// All is done; notes it, with the time when the driver wants to be asked again.
-    fn noted(mut self, grow_at: Option<Timestamp>) -> Result<Record, Failure> {
-        self.record.note.published = true;
+    /// All is done; records it, with the time when the driver wants to be asked again.
+    fn saved(mut self, expand_at: Option<Timestamp>) -> Result<Record, Failure> {
+        self.record.volume_data.published = true;
         self.record.refresh_at = self.policy.republish.then(|| Timestamp::now() + REPUBLISH);
-        self.record.grow_at = grow_at;
+        self.record.expand_at = expand_at;
         let uid = spec::uid(&self.pod);
-        let noted = self.claims.records.put(uid, self.record.clone());
-        noted.map_err(|error| self.asked.failed("MountVolume.SetUp", error))?;
+        let saved = self.claims.records.put(uid, self.record.clone());
+        saved.map_err(|error| self.to_mount.failed("MountVolume.SetUp", error))?;
         Ok(self.record)
     }
 
@@ -147,13 +150,13 @@ impl Work {
         spec::security_context(&self.pod).and_then(|context| context.fs_group)
     }
 
-    /// The volume as the driver is told of it in both steps.
-    fn volume_use(&self, abilities: Abilities) -> VolumeUse {
-        let group = self.group().filter(|_| abilities.mount_group);
-        let mut volume = self.asked.volume_use(group);
+    /// The volume as it is passed to the driver in both steps.
+    fn volume_use(&self, capabilities: Capabilities) -> VolumeUse {
+        let group = self.group().filter(|_| capabilities.mount_group);
+        let mut volume = self.to_mount.volume_use(group);
         volume.publish_context.clone_from(&self.publish_context);
         if self.policy.selinux_mount
-            && self.asked.modes == [AccessMode::ReadWriteOncePod]
+            && self.to_mount.modes == [AccessMode::ReadWriteOncePod]
             && let Some(label) = selinux::label(&self.pod)
         {
             volume.add_flag(format!("context=\"{label}\""));
@@ -161,82 +164,86 @@ impl Work {
         volume
     }
 
-    /// Has the volume staged on this node, if the driver does that; answers where.
+    /// Has the volume staged on this node, if the driver does that; returns where.
     async fn stage(
         &self,
         driver: &dyn Driver,
-        abilities: Abilities,
+        capabilities: Capabilities,
     ) -> Result<Option<PathBuf>, Failure> {
-        if !abilities.stage || self.asked.claim.is_none() {
+        if !capabilities.stage || self.to_mount.claim.is_none() {
             return Ok(None);
         }
         let step = self.steps().0;
         let records = &self.claims.records;
-        let staging = records.places.staging(&self.record.note);
-        let known = records.staged(&self.record.note.unique_name());
-        if known.as_ref().is_some_and(|note| note.staged) {
+        let staging = records.paths.staging(&self.record.volume_data);
+        let known = records.staged(&self.record.volume_data.unique_name());
+        if known.as_ref().is_some_and(|volume_data| volume_data.staged) {
             return Ok(Some(staging));
         }
-        let mut volume = self.volume_use(abilities);
-        let reference = self.asked.source.secrets.stage.as_ref();
+        let mut volume = self.volume_use(capabilities);
+        let reference = self.to_mount.source.secrets.stage.as_ref();
         let secrets = self.claims.secret("NodeStageSecretRef", reference).await;
-        volume.secrets = secrets.map_err(|why| self.asked.failed(step, why))?;
-        let mut note = self.record.note.clone();
-        let noted = records.put_staged(note.clone());
-        noted.map_err(|error| self.asked.failed(step, error))?;
+        volume.secrets = secrets.map_err(|why| self.to_mount.failed(step, why))?;
+        let mut volume_data = self.record.volume_data.clone();
+        let saved = records.put_staged(volume_data.clone());
+        saved.map_err(|error| self.to_mount.failed(step, error))?;
         let directory = staging.clone();
         // What an earlier try has mounted there may hang.
-        let made = blocking(move || std::fs::create_dir_all(directory).map_err(text));
-        made.await.map_err(|why| self.asked.failed(step, why))?;
+        let made = blocking(move || std::fs::create_dir_all(directory).map_err(Into::into));
+        made.await.map_err(|why| self.to_mount.failed(step, why))?;
         if let Err(status) = driver.stage(&volume, &staging).await {
-            // What an earlier try may have left is the driver's to take back.
+            // What an earlier try may have left is the driver's to clean up.
             if known.is_none() && is_final(&status) {
-                let _ = records.remove_staged(&note);
+                let _ = records.remove_staged(&volume_data);
             }
-            return Err(self.asked.failed(step, describe(&status)));
+            return Err(self.to_mount.failed(step, describe(&status)));
         }
-        note.staged = true;
-        let noted = records.put_staged(note);
-        noted.map_err(|error| self.asked.failed(step, error))?;
+        volume_data.staged = true;
+        let saved = records.put_staged(volume_data);
+        saved.map_err(|error| self.to_mount.failed(step, error))?;
         Ok(Some(staging))
     }
 
     async fn publish(
         &mut self,
         driver: &dyn Driver,
-        abilities: Abilities,
+        capabilities: Capabilities,
         staging: Option<PathBuf>,
     ) -> Result<(), Failure> {
         let step = self.steps().1;
         let uid = spec::uid(&self.pod).to_string();
-        let volume = self.published_use(abilities).await;
-        let volume = volume.map_err(|why| self.asked.failed(step, why))?;
+        let volume = self.published_use(capabilities).await;
+        let volume = volume.map_err(|why| self.to_mount.failed(step, why))?;
         let target = Target {
             staging,
-            path: self.claims.records.places.target(&uid, &self.record.note),
-            read_only: self.asked.read_only,
+            path: self
+                .claims
+                .records
+                .paths
+                .target(&uid, &self.record.volume_data),
+            read_only: self.to_mount.read_only,
         };
         let parent = target.path.parent().map_or(Ok(()), std::fs::create_dir_all);
-        parent.map_err(|error| self.asked.failed(step, error))?;
+        parent.map_err(|error| self.to_mount.failed(step, error))?;
         let Err(status) = driver.publish(&volume, &target).await else {
             return Ok(());
         };
         // A pod that has the volume keeps it.
-        if !self.record.note.published && is_final(&status) {
+        if !self.record.volume_data.published && is_final(&status) {
             let _ = self.claims.records.undo(&uid, &mut self.record);
         }
-        Err(self.asked.failed(step, describe(&status)))
+        Err(self.to_mount.failed(step, describe(&status)))
     }
 
     /// The volume with all that the driver wants to know of the pod.
-    async fn published_use(&self, abilities: Abilities) -> Result<VolumeUse, String> {
-        let mut volume = self.volume_use(abilities);
-        let reference = self.asked.source.secrets.publish.as_ref();
+    async fn published_use(&self, capabilities: Capabilities) -> Result<VolumeUse, OperationError> {
+        let mut volume = self.volume_use(capabilities);
+        let reference = self.to_mount.source.secrets.publish.as_ref();
         volume.secrets = self
             .claims
             .secret("NodePublishSecretRef", reference)
             .await?;
-        let is_ephemeral = self.asked.claim.is_none();
+        let is_ephemeral = self.to_mount.claim.is_none();
         let about_pod = self.policy.pod_info(&self.pod, is_ephemeral);
         volume.context.extend(about_pod);
         if self.policy.tokens.is_empty() {
@@ -262,17 +269,17 @@ impl Work {
         Ok(volume)
     }
 
-    async fn give_to_group(&self, abilities: Abilities) -> Result<(), Failure> {
-        let asked = &self.asked;
+    async fn apply_fs_group(&self, capabilities: Capabilities) -> Result<(), Failure> {
+        let to_mount = &self.to_mount;
         let Some(group) = self.group() else {
             return Ok(());
         };
-        if asked.block
-            || asked.read_only
-            || abilities.mount_group
+        if to_mount.block
+            || to_mount.read_only
+            || capabilities.mount_group
             || !self
                 .policy
-                .gives_to_group(&asked.source.fs_type, &asked.modes)
+                .applies_fs_group(&to_mount.source.fs_type, &to_mount.modes)
         {
             return Ok(());
         }
@@ -280,25 +287,30 @@ impl Work {
         let policy = context.and_then(|c| c.fs_group_change_policy.as_deref());
         let only_if_needed = policy == Some("OnRootMismatch");
         let uid = spec::uid(&self.pod);
-        let path = self.claims.records.places.target(uid, &self.record.note);
-        let given =
-            blocking(move || ownership::give_volume(&path, group, only_if_needed).map_err(text));
+        let path = self
+            .claims
+            .records
+            .paths
+            .target(uid, &self.record.volume_data);
+        let given = blocking(move || {
+            ownership::set_volume_ownership(&path, group, only_if_needed).map_err(Into::into)
+        });
         given.await.map_err(|why| {
-            let handle = &asked.source.handle;
+            let handle = &to_mount.source.handle;
             let why = format!("applyFSGroup failed for vol {handle}: {why}");
-            asked.failed("MountVolume.SetUp", why)
+            to_mount.failed("MountVolume.SetUp", why)
         })
     }
 
-    /// Lets the volume grow if its claim wants that; answers when to try again what cannot be now.
-    async fn grow(
+    /// Expands the volume if its claim requests that; returns when to try again what cannot be now.
+    async fn expand(
         &self,
         driver: &dyn Driver,
-        abilities: Abilities,
+        capabilities: Capabilities,
     ) -> Result<Option<Timestamp>, Failure> {
-        let claim = self.asked.claim.as_deref();
-        match claim.filter(|claim| grow::is_wanted(claim)) {
-            Some(claim) => grow::grow(self, claim, driver, abilities).await,
+        let claim = self.to_mount.claim.as_deref();
+        match claim.filter(|claim| expansion::is_requested(claim)) {
+            Some(claim) => expansion::expand(self, claim, driver, capabilities).await,
             None => Ok(None),
         }
     }

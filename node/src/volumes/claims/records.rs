@@ -1,6 +1,8 @@
 //! Which pod has which volume of a driver, and what is staged: kept in memory, and on disk from before a driver is first asked.
 //!
-//! Also tells which volumes the node's status must list as in use. Must not know drivers.
+//! Also decides which volumes the node's status must list as in use. Must not know drivers.
+//!
+//! Upstream: `pkg/kubelet/volumemanager/cache/actual_state_of_world.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,19 +14,19 @@ use k8s_openapi::jiff;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::note::{Note, Places};
+use super::volume_data::{VolumeData, VolumePaths};
 use crate::volumes::mounts;
 
 /// A pod's volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Record {
-    pub(super) note: Note,
+    pub(super) volume_data: VolumeData,
     /// Whether the driver may have been asked for it: then it must be asked to take it back.
     pub(super) begun: bool,
     /// When the driver wants to be asked again; long ago after a restart.
     pub(super) refresh_at: Option<Timestamp>,
     /// When to try again to let the volume grow.
-    pub(super) grow_at: Option<Timestamp>,
+    pub(super) expand_at: Option<Timestamp>,
 }
 
 #[derive(Default)]
@@ -32,49 +34,49 @@ struct State {
     /// By the pod's uid and its name for the volume.
     pods: BTreeMap<(String, String), Record>,
     /// By unique name.
-    staged: BTreeMap<String, Note>,
+    staged: BTreeMap<String, VolumeData>,
 }
 
-/// See the module's documentation.
+/// The actual state: which volumes are staged and published.
 pub(in crate::volumes) struct Records {
-    pub(super) places: Places,
+    pub(super) paths: VolumePaths,
     state: Mutex<State>,
     in_use: watch::Sender<BTreeSet<String>>,
 }
 
 impl Records {
-    /// Takes up what an earlier run of the agent has left. What is not mounted any more, as after a start of the machine, is noted but
+    /// Loads what an earlier run of the agent has left. What is not mounted any more, as after a start of the machine, is recorded but
     /// not there.
-    pub(in crate::volumes) fn load(places: Places) -> Records {
+    pub(in crate::volumes) fn load(paths: VolumePaths) -> Records {
         let mounted = mounts::below(Path::new("/")).unwrap_or_default();
         let mounted: BTreeSet<PathBuf> = mounted.into_iter().map(|mount| mount.point).collect();
         let mut state = State::default();
-        for (uid, mut note) in places.published() {
-            let target = places.target(&uid, &note);
-            note.published &= if note.block {
+        for (uid, mut volume_data) in paths.published() {
+            let target = paths.target(&uid, &volume_data);
+            volume_data.published &= if volume_data.block {
                 std::fs::metadata(&target).is_ok_and(|about| about.file_type().is_block_device())
             } else {
                 mounted.contains(&target)
             };
             let record = Record {
-                note,
+                volume_data,
                 begun: true,
                 ..Record::default()
             };
-            let key = (uid, record.note.volume.clone());
+            let key = (uid, record.volume_data.volume.clone());
             state.pods.insert(key, record);
         }
-        for mut note in places.staged() {
+        for mut volume_data in paths.staged() {
             // Where a pod still has the volume, it is surely staged; elsewhere the driver is asked once more.
             let of_pods = state.pods.values();
-            note.staged = of_pods
-                .filter(|r| r.note.unique_name() == note.unique_name())
-                .any(|r| r.note.published);
-            state.staged.insert(note.unique_name(), note);
+            volume_data.staged = of_pods
+                .filter(|r| r.volume_data.unique_name() == volume_data.unique_name())
+                .any(|r| r.volume_data.published);
+            state.staged.insert(volume_data.unique_name(), volume_data);
         }
         let in_use = watch::Sender::new(state.in_use());
         Records {
-            places,
+            paths,
             state: Mutex::new(state),
             in_use,
         }
@@ -100,23 +102,23 @@ impl Records {
     pub(super) fn users(&self, unique_name: &str) -> Vec<String> {
         let state = self.state.lock();
         let all = state.pods.iter().filter(|(_, record)| record.begun);
-        let users = all.filter(|(_, record)| record.note.unique_name() == unique_name);
+        let users = all.filter(|(_, record)| record.volume_data.unique_name() == unique_name);
         users.map(|((uid, _), _)| uid.clone()).collect()
     }
 
-    /// Notes what is so now; on disk as soon as a driver has to do with it.
+    /// Records the current state; on disk as soon as a driver has to do with it.
     pub(super) fn put(&self, pod_uid: &str, record: Record) -> io::Result<()> {
         if record.begun {
-            self.places.write_published(pod_uid, &record.note)?;
+            self.paths.write_published(pod_uid, &record.volume_data)?;
         }
-        let key = (pod_uid.to_string(), record.note.volume.clone());
+        let key = (pod_uid.to_string(), record.volume_data.volume.clone());
         self.change(|state| state.pods.insert(key, record));
         Ok(())
     }
 
     /// A driver is about to be asked for the volume. Does nothing and says no if the pod does not want it any more.
     pub(super) fn begin(&self, pod_uid: &str, record: &mut Record) -> io::Result<bool> {
-        let key = (pod_uid.to_string(), record.note.volume.clone());
+        let key = (pod_uid.to_string(), record.volume_data.volume.clone());
         record.begun = true;
         let mut state = self.state.lock();
         let Some(known) = state.pods.get_mut(&key) else {
@@ -124,13 +126,13 @@ impl Records {
         };
         known.clone_from(record);
         drop(state);
-        self.places.write_published(pod_uid, &record.note)?;
+        self.paths.write_published(pod_uid, &record.volume_data)?;
         Ok(true)
     }
 
-    /// The driver has surely done nothing for the pod: there is nothing to take back, but the pod still wants the volume.
+    /// The driver has surely done nothing for the pod: there is nothing to unpublish, but the pod still wants the volume.
     pub(super) fn undo(&self, pod_uid: &str, record: &mut Record) -> io::Result<()> {
-        self.places.forget_published(pod_uid, &record.note)?;
+        self.paths.forget_published(pod_uid, &record.volume_data)?;
         record.begun = false;
         self.put(pod_uid, record.clone())
     }
@@ -151,15 +153,15 @@ impl Records {
     /// The pod has the volume no more.
     pub(super) fn remove(&self, pod_uid: &str, record: &Record) -> io::Result<()> {
         if record.begun {
-            self.places.forget_published(pod_uid, &record.note)?;
+            self.paths.forget_published(pod_uid, &record.volume_data)?;
         }
-        let key = (pod_uid.to_string(), record.note.volume.clone());
+        let key = (pod_uid.to_string(), record.volume_data.volume.clone());
         self.change(|state| state.pods.remove(&key));
         Ok(())
     }
 
     /// What is known of a volume that a driver has staged or may have staged.
-    pub(super) fn staged(&self, unique_name: &str) -> Option<Note> {
+    pub(super) fn staged(&self, unique_name: &str) -> Option<VolumeData> {
         self.state.lock().staged.get(unique_name).cloned()
     }
 
@@ -168,21 +170,21 @@ impl Records {
         let state = self.state.lock();
         let used = |name: &String| {
             let mut all = state.pods.values();
-            all.any(|r| r.begun && r.note.unique_name() == *name)
+            all.any(|r| r.begun && r.volume_data.unique_name() == *name)
         };
         let unused = state.staged.keys().filter(|name| !used(name));
         unused.cloned().collect()
     }
 
-    pub(super) fn put_staged(&self, note: Note) -> io::Result<()> {
-        self.places.write_staged(&note)?;
-        self.change(|state| state.staged.insert(note.unique_name(), note));
+    pub(super) fn put_staged(&self, volume_data: VolumeData) -> io::Result<()> {
+        self.paths.write_staged(&volume_data)?;
+        self.change(|state| state.staged.insert(volume_data.unique_name(), volume_data));
         Ok(())
     }
 
-    pub(super) fn remove_staged(&self, note: &Note) -> io::Result<()> {
-        self.places.forget_staged(note)?;
-        self.change(|state| state.staged.remove(&note.unique_name()));
+    pub(super) fn remove_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
+        self.paths.forget_staged(volume_data)?;
+        self.change(|state| state.staged.remove(&volume_data.unique_name()));
         Ok(())
     }
 
@@ -201,10 +203,10 @@ impl Records {
 impl State {
     /// Only of volumes that somebody attaches.
     fn in_use(&self) -> BTreeSet<String> {
-        let of_pods = self.pods.values().map(|record| &record.note);
+        let of_pods = self.pods.values().map(|record| &record.volume_data);
         let all = of_pods.chain(self.staged.values());
-        all.filter(|note| !note.attachment.is_empty())
-            .map(Note::unique_name)
+        all.filter(|volume_data| !volume_data.attachment.is_empty())
+            .map(VolumeData::unique_name)
             .collect()
     }
 }
@@ -212,45 +214,48 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volumes::home::Home;
+    use crate::volumes::kubelet_dir::KubeletDir;
 
-    fn records(home: &Home) -> Records {
-        Records::load(Places::new(home))
+    fn records(kubelet_dir: &KubeletDir) -> Records {
+        Records::load(VolumePaths::new(kubelet_dir))
     }
 
     #[test]
     fn a_volume_is_in_use_from_the_wish_to_the_end_of_staging() {
         let directory = tempfile::tempdir().expect("a directory");
-        let home = Home::at(directory.path());
-        let note = Note {
+        let kubelet_dir = KubeletDir::at(directory.path());
+        let volume_data = VolumeData {
             spec_name: "pv".into(),
             handle: "h".into(),
             driver: "d".into(),
             attachment: "csi-1".into(),
             volume: "data".into(),
             published: true,
-            ..Note::default()
+            ..VolumeData::default()
         };
         let name = "kubernetes.io/csi/d^h";
-        let found = records(&home);
+        let found = records(&kubelet_dir);
         let in_use = |records: &Records| {
             let all = records.in_use().borrow().clone();
             all.into_iter().collect::<Vec<_>>()
         };
         let mut record = Record {
-            note: note.clone(),
+            volume_data: volume_data.clone(),
             ..Record::default()
         };
         found.put("uid", record.clone()).expect("noted");
         assert_eq!(in_use(&found), [name]);
-        assert!(found.users(name).is_empty() && records(&home).of_pod("uid").is_empty());
+        assert!(found.users(name).is_empty() && records(&kubelet_dir).of_pod("uid").is_empty());
         record.begun = true;
         found.put("uid", record.clone()).expect("noted");
-        found.put_staged(note.clone()).expect("noted");
+        found.put_staged(volume_data.clone()).expect("noted");
         assert_eq!(found.users(name), ["uid"]);
-        let later = records(&home);
+        let later = records(&kubelet_dir);
         let again = later.get("uid", "data").expect("it was written down");
-        assert!(again.begun && !again.note.published, "it is not mounted");
+        assert!(
+            again.begun && !again.volume_data.published,
+            "it is not mounted"
+        );
         assert_eq!(
             (in_use(&later), later.unused()),
             (vec![name.into()], vec![])
@@ -262,6 +267,6 @@ mod tests {
         );
         let staged = later.staged(name).expect("it may be staged");
         later.remove_staged(&staged).expect("removed");
-        assert!(in_use(&later).is_empty() && in_use(&records(&home)).is_empty());
+        assert!(in_use(&later).is_empty() && in_use(&records(&kubelet_dir)).is_empty());
     }
 }

@@ -1,6 +1,6 @@
-//! Which driver a volume comes from, and what that driver is told: one row for each type of source. Pure.
+//! Which driver a volume comes from, and what is passed to that driver: one row for each type of source. Pure.
 //!
-//! Types that need no driver of their own are drivers inside the agent; nothing else tells them from plugins.
+//! Types that need no driver of their own are drivers inside the agent; nothing else distinguishes them from plugins.
 
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, CSIVolumeSource, LocalVolumeSource, NFSVolumeSource,

@@ -1,4 +1,4 @@
-//! The whole way of a volume, with a driver that mounts nothing but directories, and an API that knows two PersistentVolumes.
+//! The whole path of a volume, with a driver that mounts nothing but directories, and an API that knows two PersistentVolumes.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -12,8 +12,8 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::*;
-use crate::volumes::driver::{Abilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
-use crate::volumes::home::Home;
+use crate::volumes::driver::{Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use crate::volumes::kubelet_dir::KubeletDir;
 use crate::volumes::mounts;
 
 const DRIVER: &str = "disks.example";
@@ -21,10 +21,10 @@ const DRIVER: &str = "disks.example";
 /// Writes down what it is asked, and does it by binding a directory.
 struct Fake {
     calls: Mutex<Vec<String>>,
-    /// The answer to each staging, until it is taken away.
-    refusal: Mutex<Option<Status>>,
+    /// The response to each staging, until it is taken away.
+    prefix: Mutex<Option<Status>>,
     /// Who publishes waits for one of these.
-    turns: Semaphore,
+    locks: Semaphore,
     data: std::path::PathBuf,
 }
 
@@ -34,17 +34,17 @@ impl Driver for Fake {
         Ok(NodeInfo::default())
     }
 
-    async fn abilities(&self) -> Result<Abilities> {
-        Ok(Abilities {
+    async fn capabilities(&self) -> Result<Capabilities> {
+        Ok(Capabilities {
             stage: true,
-            ..Abilities::default()
+            ..Capabilities::default()
         })
     }
 
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
         assert!(staging.is_dir(), "it must exist");
         self.calls.lock().push(format!("stage {}", volume.handle));
-        self.refusal.lock().clone().map_or(Ok(()), Err)
+        self.prefix.lock().clone().map_or(Ok(()), Err)
     }
 
     async fn unstage(&self, handle: &str, _: &Path) -> Result<()> {
@@ -53,15 +53,15 @@ impl Driver for Fake {
     }
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
-        self.turns.acquire().await.expect("open").forget();
+        self.locks.acquire().await.expect("open").forget();
         self.calls.lock().push(format!("publish {}", volume.handle));
         std::fs::create_dir_all(&target.path).expect("made");
-        mounts::bind(&self.data, &target.path, target.read_only).map_err(Status::internal)
+        mounts::bind(&self.data, &target.path, target.read_only).map_err(Status::from)
     }
 
     async fn unpublish(&self, handle: &str, path: &Path) -> Result<()> {
         self.calls.lock().push(format!("unpublish {handle}"));
-        mounts::take_back(path).map_err(Status::internal)
+        mounts::cleanup_mount_point(path).map_err(Status::from)
     }
 
     async fn expand(&self, _: &VolumeUse, _: &Target, bytes: i64) -> Result<i64> {
@@ -73,7 +73,7 @@ impl Driver for Fake {
     }
 }
 
-struct Bench {
+struct Fixture {
     directory: tempfile::TempDir,
     driver: Arc<Fake>,
     claims: Arc<Claims>,
@@ -128,15 +128,15 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
         node,
         drivers,
         policies,
-        records: Records::load(Places::new(&Home::at(directory))),
-        turns: Turns::default(),
-        usages: Usages::default(),
+        records: Records::load(VolumePaths::new(&KubeletDir::at(directory))),
+        locks: VolumeLocks::default(),
+        usage_cache: UsageCache::default(),
     })
 }
 
-impl Bench {
+impl Fixture {
     /// None if the test cannot mount anything.
-    fn new() -> Option<Bench> {
+    fn new() -> Option<Fixture> {
         if !nix::unistd::geteuid().is_root() {
             skip::because("it must run as root");
             return None;
@@ -146,19 +146,19 @@ impl Bench {
         std::fs::create_dir(&data).expect("made");
         let driver = Arc::new(Fake {
             calls: Mutex::default(),
-            refusal: Mutex::default(),
-            turns: Semaphore::new(100),
+            prefix: Mutex::default(),
+            locks: Semaphore::new(100),
             data,
         });
         let claims = agent(directory.path(), &driver);
-        Some(Bench {
+        Some(Fixture {
             directory,
             driver,
             claims,
         })
     }
 
-    async fn bring(&self, pod: &str, volume: &str) -> std::result::Result<Ready, String> {
+    async fn mount_volume(&self, pod: &str, volume: &str) -> std::result::Result<Ready, String> {
         let claim = json!({
             "metadata": {"name": volume, "uid": volume},
             "spec": {"volumeName": volume},
@@ -166,13 +166,20 @@ impl Bench {
         });
         let pod_object: Pod =
             object(json!({"metadata": {"namespace": "ns", "name": pod, "uid": pod}}));
-        let asked: Volume =
+        let to_mount: Volume =
             object(json!({"name": "data", "persistentVolumeClaim": {"claimName": volume}}));
         let claim = Some(Arc::new(object(claim)));
         let known = self.claims.records.get(pod, "data");
-        let ready = match known.filter(|record| record.note.published) {
-            Some(known) => Ok(self.claims.see_to(&pod_object, &asked, claim, known).await),
-            None => self.claims.bring(&pod_object, &asked, claim).await,
+        let ready = match known.filter(|record| record.volume_data.published) {
+            Some(known) => Ok(self
+                .claims
+                .reconcile(&pod_object, &to_mount, claim, known)
+                .await),
+            None => {
+                self.claims
+                    .mount_volume(&pod_object, &to_mount, claim)
+                    .await
+            }
         };
         ready.map_err(|failure| failure.into_error("data").message)
     }
@@ -189,7 +196,7 @@ impl Bench {
     }
 }
 
-impl Drop for Bench {
+impl Drop for Fixture {
     fn drop(&mut self) {
         let _ = mounts::unmount_below(self.directory.path());
     }
@@ -197,110 +204,130 @@ impl Drop for Bench {
 
 #[tokio::test]
 async fn a_volume_is_staged_once_for_all_its_pods() {
-    let Some(bench) = Bench::new() else { return };
-    let first = bench.bring("a", "disk").await.expect("ready");
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let first = fixture.mount_volume("a", "disk").await.expect("ready");
     assert!(mounts::is_mount_point(&first.path).expect("read"));
-    bench.bring("b", "disk").await.expect("ready");
-    bench.bring("a", "disk").await.expect("nothing to do");
-    bench
+    fixture.mount_volume("b", "disk").await.expect("ready");
+    fixture
+        .mount_volume("a", "disk")
+        .await
+        .expect("nothing to do");
+    fixture
         .calls(&["stage disk", "publish disk", "publish disk"])
         .await;
-    bench.claims.tear_down("a").await.expect("taken back");
+    fixture.claims.tear_down("a").await.expect("unpublished");
     assert!(!first.path.exists());
-    bench.calls(&["unpublish disk"]).await;
-    bench.claims.tear_down("b").await.expect("taken back");
-    bench.calls(&["unpublish disk", "unstage disk"]).await;
+    fixture.calls(&["unpublish disk"]).await;
+    fixture.claims.tear_down("b").await.expect("unpublished");
+    fixture.calls(&["unpublish disk", "unstage disk"]).await;
 }
 
 #[tokio::test]
 async fn a_restart_of_the_agent_changes_nothing() {
-    let Some(mut bench) = Bench::new() else {
+    let Some(mut fixture) = Fixture::new() else {
         return;
     };
-    let before = bench.bring("a", "disk").await.expect("ready");
+    let before = fixture.mount_volume("a", "disk").await.expect("ready");
     std::fs::write(before.path.join("file"), "data").expect("written");
-    bench.calls(&["stage disk", "publish disk"]).await;
-    bench.claims = agent(bench.directory.path(), &bench.driver);
+    fixture.calls(&["stage disk", "publish disk"]).await;
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
     assert_eq!(
-        bench.bring("a", "disk").await.expect("ready").path,
+        fixture.mount_volume("a", "disk").await.expect("ready").path,
         before.path
     );
-    bench.calls(&[]).await;
-    // As after a start of the machine: all notes are there, and no mounts.
+    fixture.calls(&[]).await;
+    // As after a start of the machine: all volume data files are there, and no mounts.
     mounts::unmount_below(&before.path).expect("unmounted");
-    bench.claims = agent(bench.directory.path(), &bench.driver);
-    bench.bring("a", "disk").await.expect("ready");
-    bench.calls(&["stage disk", "publish disk"]).await;
-    bench.claims.tear_down("a").await.expect("taken back");
-    bench.calls(&["unpublish disk", "unstage disk"]).await;
-    assert!(bench.driver.data.join("file").exists(), "data stay");
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    fixture.mount_volume("a", "disk").await.expect("ready");
+    fixture.calls(&["stage disk", "publish disk"]).await;
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    fixture.calls(&["unpublish disk", "unstage disk"]).await;
+    assert!(fixture.driver.data.join("file").exists(), "data stay");
 }
 
 #[tokio::test]
 async fn one_pod_alone_means_one() {
-    let Some(bench) = Bench::new() else { return };
-    bench.bring("a", "alone").await.expect("ready");
-    let refused = bench.bring("b", "alone").await.expect_err("in use");
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    fixture.mount_volume("a", "alone").await.expect("ready");
+    let refused = fixture
+        .mount_volume("b", "alone")
+        .await
+        .expect_err("in use");
     let why = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
     let expect = format!("MountVolume.SetUp failed for volume \"alone\" : {why}");
     assert_eq!(refused, expect);
-    bench.claims.tear_down("a").await.expect("taken back");
-    bench.bring("b", "alone").await.expect("free");
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    fixture.mount_volume("b", "alone").await.expect("free");
 }
 
 #[tokio::test]
 async fn a_pod_that_ends_early_leaves_nothing() {
-    let Some(bench) = Bench::new() else { return };
-    bench.driver.turns.forget_permits(100);
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    fixture.driver.locks.forget_permits(100);
     let begun = tokio::time::timeout(
         std::time::Duration::from_millis(50),
-        bench.bring("a", "disk"),
+        fixture.mount_volume("a", "disk"),
     );
     assert!(
         begun.await.is_err(),
         "the driver hangs, and nobody waits for it"
     );
-    let ended = bench.claims.tear_down("a");
-    let go_on = async { bench.driver.turns.add_permits(100) };
+    let ended = fixture.claims.tear_down("a");
+    let go_on = async { fixture.driver.locks.add_permits(100) };
     let (ended, ()) = tokio::join!(ended, go_on);
-    ended.expect("taken back");
+    ended.expect("unpublished");
     let all = [
         "stage disk",
         "publish disk",
         "unpublish disk",
         "unstage disk",
     ];
-    bench.calls(&all).await;
-    assert!(bench.claims.records.of_pod("a").is_empty());
+    fixture.calls(&all).await;
+    assert!(fixture.claims.records.of_pod("a").is_empty());
 }
 
 #[tokio::test]
-async fn what_a_driver_refuses_is_not_taken_back() {
-    let Some(bench) = Bench::new() else { return };
-    *bench.driver.refusal.lock() = Some(Status::invalid_argument("no such disk"));
-    let refused = bench.bring("a", "disk").await.expect_err("refused");
+async fn what_a_driver_refuses_is_not_unpublished() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    *fixture.driver.prefix.lock() = Some(Status::invalid_argument("no such disk"));
+    let refused = fixture
+        .mount_volume("a", "disk")
+        .await
+        .expect_err("refused");
     let why = "rpc error: code = InvalidArgument desc = no such disk";
     let expect = format!("MountVolume.MountDevice failed for volume \"disk\" : {why}");
     assert_eq!(refused, expect);
     // The driver may go now: a pod that never had the volume does not wait for it.
-    let driver: Arc<dyn Driver> = bench.driver.clone();
-    bench.claims.drivers.remove(DRIVER, &driver);
-    bench.claims.tear_down("a").await.expect("nothing to do");
-    bench.calls(&["stage disk"]).await;
+    let driver: Arc<dyn Driver> = fixture.driver.clone();
+    fixture.claims.drivers.remove(DRIVER, &driver);
+    fixture.claims.tear_down("a").await.expect("nothing to do");
+    fixture.calls(&["stage disk"]).await;
 }
 
-/// After a start of the machine, as after an answer that never came, nobody knows what the driver has left.
+/// After a start of the machine, as after a response that never came, nobody knows what the driver has left.
 #[tokio::test]
-async fn what_a_driver_may_have_left_is_taken_back() {
-    let Some(mut bench) = Bench::new() else {
+async fn what_a_driver_may_have_left_is_unpublished() {
+    let Some(mut fixture) = Fixture::new() else {
         return;
     };
-    let before = bench.bring("a", "disk").await.expect("ready");
+    let before = fixture.mount_volume("a", "disk").await.expect("ready");
     mounts::unmount_below(&before.path).expect("unmounted");
-    bench.claims = agent(bench.directory.path(), &bench.driver);
-    *bench.driver.refusal.lock() = Some(Status::internal("busy"));
-    bench.bring("a", "disk").await.expect_err("refused");
-    bench.claims.tear_down("a").await.expect("taken back");
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    *fixture.driver.prefix.lock() = Some(Status::internal("busy"));
+    fixture
+        .mount_volume("a", "disk")
+        .await
+        .expect_err("refused");
+    fixture.claims.tear_down("a").await.expect("unpublished");
     let all = [
         "stage disk",
         "publish disk",
@@ -308,5 +335,5 @@ async fn what_a_driver_may_have_left_is_taken_back() {
         "unpublish disk",
         "unstage disk",
     ];
-    bench.calls(&all).await;
+    fixture.calls(&all).await;
 }

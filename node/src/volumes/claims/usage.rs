@@ -1,5 +1,5 @@
 //! How full and how healthy the volumes are that pods have from drivers. A driver is asked once a minute at most, and nobody waits long
-//! for one that does not answer.
+//! for one that does not respond.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Claims;
-use super::note::Note;
+use super::volume_data::VolumeData;
 use crate::volumes::driver::{Target, Usage};
-use crate::volumes::usage::filled;
+use crate::volumes::usage::fs_usage;
 
-/// How long an answer counts, as the kubelet's `volumeStatsAggPeriod`.
-const FRESH_FOR: Duration = Duration::from_secs(60);
+/// How long a response counts, as the kubelet's `volumeStatsAggPeriod`.
+const STATS_TTL: Duration = Duration::from_secs(60);
 /// When a driver is asked again that has not answered. A server that hangs keeps a thread for each question, and there are few.
-const LONGEST_ANSWER: Duration = Duration::from_secs(24 * 60 * 60);
-/// When an answer is forgotten for which nobody asks.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// When a response is forgotten for which nobody asks.
+const EVICT_AFTER: Duration = Duration::from_secs(600);
 /// How long a request waits for drivers.
-const PATIENCE: Duration = Duration::from_millis(500);
+const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A volume that a pod has from a driver.
 #[derive(Debug, Clone)]
@@ -29,36 +29,39 @@ pub(crate) struct Published {
     pub(crate) volume: String,
     /// The claim behind it, in the pod's namespace.
     pub(crate) claim: Option<String>,
-    /// What is known of it; nothing if the driver does not tell.
+    /// What is known of it; nothing if the driver reports no stats.
     pub(crate) usage: Usage,
 }
 
-/// The last answers: until when each counts, and what it was.
+/// The last responses: until when each counts, and what it was.
 #[derive(Default)]
-pub(in crate::volumes) struct Usages(Mutex<HashMap<PathBuf, (Instant, Usage)>>);
+pub(in crate::volumes) struct UsageCache(Mutex<HashMap<PathBuf, (Instant, Usage)>>);
 
 impl Claims {
     /// The pod's volumes.
     pub(in crate::volumes) async fn published(self: &Arc<Self>, pod_uid: &str) -> Vec<Published> {
         let records = self.records.of_pod(pod_uid).into_iter();
-        let notes = records.map(|record| record.note);
-        let asked = notes.filter(|note| note.published).map(|note| async move {
-            let usage = self.usage(pod_uid, &note).await;
-            Published {
-                volume: note.volume,
-                claim: Some(note.claim).filter(|name| !name.is_empty()),
-                usage,
-            }
-        });
-        futures::future::join_all(asked).await
+        let notes = records.map(|record| record.volume_data);
+        let to_mount =
+            notes
+                .filter(|volume_data| volume_data.published)
+                .map(|volume_data| async move {
+                    let usage = self.usage(pod_uid, &volume_data).await;
+                    Published {
+                        volume: volume_data.volume,
+                        claim: Some(volume_data.claim).filter(|name| !name.is_empty()),
+                        usage,
+                    }
+                });
+        futures::future::join_all(to_mount).await
     }
 
-    async fn usage(self: &Arc<Self>, pod_uid: &str, note: &Note) -> Usage {
-        let path = self.records.places.target(pod_uid, note);
+    async fn usage(self: &Arc<Self>, pod_uid: &str, volume_data: &VolumeData) -> Usage {
+        let path = self.records.paths.target(pod_uid, volume_data);
         let now = Instant::now();
         let last = {
-            let mut known = self.usages.0.lock();
-            known.retain(|_, (until, _)| now.duration_since(*until) < FORGOTTEN_AFTER);
+            let mut known = self.usage_cache.0.lock();
+            known.retain(|_, (until, _)| now.duration_since(*until) < EVICT_AFTER);
             let last = known.get(&path).cloned();
             if let Some((until, usage)) = &last
                 && now < *until
@@ -66,49 +69,53 @@ impl Claims {
                 return usage.clone();
             }
             let last = last.map(|(_, usage)| usage).unwrap_or_default();
-            known.insert(path.clone(), (now + LONGEST_ANSWER, last.clone()));
+            known.insert(path.clone(), (now + DRIVER_TIMEOUT, last.clone()));
             last
         };
-        let (claims, note) = (self.clone(), note.clone());
-        let answer = tokio::spawn(async move {
-            let usage = claims.ask(&note, path.clone()).await;
+        let (claims, volume_data) = (self.clone(), volume_data.clone());
+        let response = tokio::spawn(async move {
+            let usage = claims.ask(&volume_data, path.clone()).await;
             let usage = usage.inspect_err(|error| {
                 let error = error.message();
                 tracing::debug!(
                     error,
-                    volume = note.spec_name,
-                    "a driver does not tell the usage"
+                    volume = volume_data.spec_name,
+                    "failed to get volume stats from the driver"
                 );
             });
             let usage = usage.unwrap_or_default();
-            let until = Instant::now() + FRESH_FOR;
-            claims.usages.0.lock().insert(path, (until, usage.clone()));
+            let until = Instant::now() + STATS_TTL;
+            claims
+                .usage_cache
+                .0
+                .lock()
+                .insert(path, (until, usage.clone()));
             usage
         });
-        match tokio::time::timeout(PATIENCE, answer).await {
+        match tokio::time::timeout(STATS_TIMEOUT, response).await {
             Ok(Ok(usage)) => usage,
             _ => last,
         }
     }
 
-    async fn ask(&self, note: &Note, path: PathBuf) -> Result<Usage, tonic::Status> {
-        let Some(driver) = self.drivers.get(&note.driver) else {
-            return Err(tonic::Status::unavailable("the driver is not here"));
+    async fn ask(&self, volume_data: &VolumeData, path: PathBuf) -> Result<Usage, tonic::Status> {
+        let Some(driver) = self.drivers.get(&volume_data.driver) else {
+            return Err(tonic::Status::unavailable("the driver is not registered"));
         };
-        let abilities = driver.abilities().await?;
-        if abilities.usage {
-            let staged = abilities.stage && !note.claim.is_empty();
+        let capabilities = driver.capabilities().await?;
+        if capabilities.usage {
+            let staged = capabilities.stage && !volume_data.claim.is_empty();
             let target = Target {
-                staging: staged.then(|| self.records.places.staging(note)),
+                staging: staged.then(|| self.records.paths.staging(volume_data)),
                 path,
-                read_only: note.read_only,
+                read_only: volume_data.read_only,
             };
-            return driver.usage(&note.handle, &target).await;
+            return driver.usage(&volume_data.handle, &target).await;
         }
-        if note.block {
+        if volume_data.block {
             return Ok(Usage::default());
         }
-        let filled = tokio::task::spawn_blocking(move || filled(&path)).await;
-        filled.map_err(|error| tonic::Status::internal(error.to_string()))?
+        let fs_usage = tokio::task::spawn_blocking(move || fs_usage(&path)).await;
+        fs_usage.map_err(|error| tonic::Status::internal(error.to_string()))?
     }
 }

@@ -2,21 +2,21 @@
 
 use xebec_proto::csi as pb;
 use xebec_proto::csi::volume_capability::{
-    AccessMode as Access, AccessType, BlockVolume, MountVolume, access_mode::Mode,
+    AccessMode as Access, AccessType as CsiAccessType, BlockVolume, MountVolume, access_mode::Mode,
 };
 use xebec_proto::csi::volume_usage::Unit;
 
-use crate::volumes::driver::{Abilities, AccessMode, Amount, Form, Usage, VolumeUse};
+use crate::volumes::driver::{AccessMode, AccessType, Amount, Capabilities, Usage, VolumeUse};
 
-/// How a volume is used, in the words of a driver with these abilities.
-pub(super) fn capability(volume: &VolumeUse, abilities: Abilities) -> pb::VolumeCapability {
-    let access = match &volume.form {
-        Form::Block => AccessType::Block(BlockVolume {}),
-        Form::Mount {
+/// How a volume is used, as a CSI `VolumeCapability` for a driver with these capabilities.
+pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::VolumeCapability {
+    let access = match &volume.access_type {
+        AccessType::Block => CsiAccessType::Block(BlockVolume {}),
+        AccessType::Mount {
             fs_type,
             flags,
             group,
-        } => AccessType::Mount(MountVolume {
+        } => CsiAccessType::Mount(MountVolume {
             fs_type: fs_type.clone(),
             mount_flags: flags.clone(),
             volume_mount_group: group.map(|gid| gid.to_string()).unwrap_or_default(),
@@ -25,12 +25,12 @@ pub(super) fn capability(volume: &VolumeUse, abilities: Abilities) -> pb::Volume
     pb::VolumeCapability {
         access_type: Some(access),
         access_mode: Some(Access {
-            mode: mode(volume.mode, abilities.single_writer).into(),
+            mode: mode(volume.mode, capabilities.single_writer).into(),
         }),
     }
 }
 
-/// Drivers that cannot tell one pod from several on a node know one word for both.
+/// Drivers that cannot distinguish one pod from several on a node know one word for both.
 fn mode(mode: AccessMode, tells_pods: bool) -> Mode {
     match mode {
         AccessMode::ReadOnlyMany => Mode::MultiNodeReaderOnly,
@@ -41,11 +41,11 @@ fn mode(mode: AccessMode, tells_pods: bool) -> Mode {
     }
 }
 
-pub(super) fn usage(answer: pb::NodeGetVolumeStatsResponse) -> Usage {
+pub(super) fn usage(response: pb::NodeGetVolumeStatsResponse) -> Usage {
     let mut usage = Usage {
-        trouble: answer.volume_condition.map(|condition| {
+        condition_message: response.volume_condition.map(|condition| {
             if condition.abnormal && condition.message.is_empty() {
-                "the driver does not say what".into()
+                "the driver reports an abnormal condition without a message".into()
             } else if condition.abnormal {
                 condition.message
             } else {
@@ -54,7 +54,7 @@ pub(super) fn usage(answer: pb::NodeGetVolumeStatsResponse) -> Usage {
         }),
         ..Usage::default()
     };
-    for found in answer.usage {
+    for found in response.usage {
         let amount = Amount {
             total: found.total,
             used: found.used,
@@ -88,17 +88,17 @@ mod tests {
     }
 
     #[test]
-    fn health_is_told_by_those_who_know_it() {
+    fn the_condition_counts_only_with_the_capability() {
         let check = |condition: Option<(bool, &str)>, expect: Option<&str>| {
             let condition = condition.map(|(abnormal, message)| pb::VolumeCondition {
                 abnormal,
                 message: message.into(),
             });
-            let answer = pb::NodeGetVolumeStatsResponse {
+            let response = pb::NodeGetVolumeStatsResponse {
                 usage: Vec::new(),
                 volume_condition: condition,
             };
-            assert_eq!(usage(answer).trouble.as_deref(), expect);
+            assert_eq!(usage(response).condition_message.as_deref(), expect);
         };
         check(None, None);
         check(Some((false, "fine")), Some(""));

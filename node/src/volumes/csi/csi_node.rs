@@ -1,5 +1,7 @@
-//! What the cluster is told of the drivers on this node: its CSINode object, and on the Node object the labels by which their volumes are
+//! What is published about the drivers on this node: its CSINode object, and on the Node object the labels by which their volumes are
 //! placed and the names that drivers have for the node.
+//!
+//! Upstream: `pkg/volume/csi/nodeinfomanager`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +15,10 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
 use crate::api;
+use crate::cri::describe;
 use crate::volumes::driver::{Context, Drivers, NodeInfo};
 
 /// Names of the node by driver, as JSON, for those who do not read CSINodes.
@@ -25,11 +29,41 @@ const TRIES: u32 = 5;
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(60);
 
-/// See the module's documentation.
+/// Why a driver's node info cannot be published, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NodeInfoError {
+    #[error("{}", api::message(.0))]
+    Api(#[source] Box<kube::Error>),
+    #[error("{}", describe(.0))]
+    GetInfo(#[source] Box<Status>),
+    #[error("error adding CSI driver node info: driverNodeID must not be empty")]
+    NoNodeId,
+    #[error(
+        "detected topology value collision: driver reported \"{key}\":\"{reported}\" but existing label is \"{key}\":\"{existing}\""
+    )]
+    TopologyCollision {
+        key: String,
+        reported: String,
+        existing: String,
+    },
+    #[error("error updating {kind} object with CSI driver node info: {source}")]
+    Update {
+        kind: &'static str,
+        source: Box<NodeInfoError>,
+    },
+}
+
+impl From<kube::Error> for NodeInfoError {
+    fn from(error: kube::Error) -> Self {
+        Self::Api(Box::new(error))
+    }
+}
+
+/// Writes this node's CSINode, and the drivers' labels and annotation on its Node.
 pub(in crate::volumes) struct CsiNode {
     client: kube::Client,
     node: watch::Receiver<Arc<Node>>,
-    turn: Mutex<()>,
+    lock: Mutex<()>,
 }
 
 impl CsiNode {
@@ -40,15 +74,15 @@ impl CsiNode {
         CsiNode {
             client,
             node,
-            turn: Mutex::default(),
+            lock: Mutex::default(),
         }
     }
 
-    /// Tells of the node and of the drivers inside the agent, which register with nobody.
+    /// Creates the CSINode, with the drivers inside the agent, which register with nobody.
     pub(in crate::volumes) async fn begin(&self, drivers: &Drivers, stop: CancellationToken) {
         let mut wait = FIRST_RETRY;
-        while let Err(error) = self.tell_own(drivers).await {
-            tracing::info!(error, "the node's CSINode cannot be written yet");
+        while let Err(error) = self.initialize(drivers).await {
+            tracing::info!(%error, "failed to initialize CSINode; retrying");
             tokio::select! {
                 () = tokio::time::sleep(wait) => wait = (wait * 2).min(LAST_RETRY),
                 () = stop.cancelled() => return,
@@ -57,11 +91,14 @@ impl CsiNode {
         stop.cancelled().await;
     }
 
-    async fn tell_own(&self, drivers: &Drivers) -> Result<(), String> {
+    async fn initialize(&self, drivers: &Drivers) -> Result<(), NodeInfoError> {
         self.change(|_| {}).await?;
-        let all = drivers.follow().borrow().clone();
+        let all = drivers.watch().borrow().clone();
         for (name, driver) in all {
-            let info = driver.info().await.map_err(|e| e.message().to_string())?;
+            let info = driver
+                .info()
+                .await
+                .map_err(|e| NodeInfoError::GetInfo(e.into()))?;
             // Some have no part in where volumes are.
             if !info.node_id.is_empty() {
                 self.install(&name, &info).await?;
@@ -70,37 +107,40 @@ impl CsiNode {
         Ok(())
     }
 
-    /// Tells of a driver, or that it has changed.
-    pub(super) async fn install(&self, driver: &str, info: &NodeInfo) -> Result<(), String> {
+    /// Adds or updates a driver.
+    pub(super) async fn install(&self, driver: &str, info: &NodeInfo) -> Result<(), NodeInfoError> {
         if info.node_id.is_empty() {
-            return Err("error adding CSI driver node info: driverNodeID must not be empty".into());
+            return Err(NodeInfoError::NoNodeId);
         }
         let labelled = self.label(driver, Some(info)).await;
-        labelled
-            .map_err(|e| format!("error updating Node object with CSI driver node info: {e}"))?;
-        let told = self.change(|drivers| set(drivers, driver, info)).await;
-        told.map_err(|e| format!("error updating CSINode object with CSI driver node info: {e}"))
+        labelled.map_err(|e| NodeInfoError::Update {
+            kind: "Node",
+            source: e.into(),
+        })?;
+        let updated = self.change(|drivers| set(drivers, driver, info)).await;
+        updated.map_err(|e| NodeInfoError::Update {
+            kind: "CSINode",
+            source: e.into(),
+        })
     }
 
     /// The driver is not here any more.
-    pub(super) async fn uninstall(&self, driver: &str) -> Result<(), String> {
+    pub(super) async fn uninstall(&self, driver: &str) -> Result<(), NodeInfoError> {
         self.change(|drivers| drivers.retain(|d| d.name != driver))
             .await?;
         self.label(driver, None).await
     }
 
     /// Changes the list of drivers in the CSINode, which is made if there is none.
-    async fn change(&self, change: impl Fn(&mut Vec<CSINodeDriver>)) -> Result<(), String> {
-        let _alone = self.turn.lock().await;
-        let mut last = None;
-        for _ in 0..TRIES {
+    async fn change(&self, change: impl Fn(&mut Vec<CSINodeDriver>)) -> Result<(), NodeInfoError> {
+        let _guard = self.lock.lock().await;
+        for _ in 1..TRIES {
             match self.try_change(&change).await {
-                Ok(()) => return Ok(()),
-                Err(error) if api::is_conflict(&error) => last = Some(error),
-                Err(error) => return Err(api::message(&error)),
+                Err(error) if api::is_conflict(&error) => {}
+                result => return Ok(result?),
             }
         }
-        Err(last.map_or_else(String::new, |error| api::message(&error)))
+        Ok(self.try_change(&change).await?)
     }
 
     async fn try_change(
@@ -145,16 +185,15 @@ impl CsiNode {
     }
 
     /// Sets the driver's labels and its name for the node; takes the name away with the driver. Labels stay, as with the kubelet: volumes
-    /// may lie here.
-    async fn label(&self, driver: &str, info: Option<&NodeInfo>) -> Result<(), String> {
-        let _alone = self.turn.lock().await;
+    /// may be on this node.
+    async fn label(&self, driver: &str, info: Option<&NodeInfo>) -> Result<(), NodeInfoError> {
+        let _guard = self.lock.lock().await;
         let nodes: Api<Node> = Api::all(self.client.clone());
         let name = self.node.borrow().metadata.name.clone().unwrap_or_default();
-        let node = nodes.get(&name).await;
-        let metadata = node.map_err(|e| api::message(&e))?.metadata;
+        let metadata = nodes.get(&name).await?.metadata;
         let labels = metadata.labels.unwrap_or_default();
-        let wanted = info.map(|info| info.topology.clone()).unwrap_or_default();
-        check_labels(&labels, &wanted)?;
+        let desired = info.map(|info| info.topology.clone()).unwrap_or_default();
+        check_labels(&labels, &desired)?;
         let annotation = metadata.annotations.unwrap_or_default();
         let annotation = annotation.get(NODE_IDS).cloned();
         let mut ids: BTreeMap<String, String> = match &annotation {
@@ -166,16 +205,16 @@ impl CsiNode {
             None => ids.remove(driver),
         };
         let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
-        let has_labels = wanted
+        let has_labels = desired
             .iter()
             .all(|(key, value)| labels.get(key) == Some(value));
         if has_labels && ids == annotation {
             return Ok(());
         }
-        let patch = json!({"metadata": {"labels": wanted, "annotations": {NODE_IDS: ids}}});
+        let patch = json!({"metadata": {"labels": desired, "annotations": {NODE_IDS: ids}}});
         let (parameters, patch) = (PatchParams::default(), Patch::Merge(patch));
-        let patched = nodes.patch(&name, &parameters, &patch).await;
-        patched.map(|_| ()).map_err(|e| api::message(&e))
+        nodes.patch(&name, &parameters, &patch).await?;
+        Ok(())
     }
 }
 
@@ -184,14 +223,15 @@ fn is_owned(node: &CSINode, owner: &ObjectMeta) -> bool {
     owners.any(|o| o.kind == "Node" && Some(&o.uid) == owner.uid.as_ref())
 }
 
-/// A node is in one place only.
-fn check_labels(labels: &Context, wanted: &Context) -> Result<(), String> {
-    let collision = wanted.iter().find_map(|(key, value)| {
+/// Drivers must agree on the node's topology.
+fn check_labels(labels: &Context, desired: &Context) -> Result<(), NodeInfoError> {
+    let collision = desired.iter().find_map(|(key, value)| {
         let now = labels.get(key).filter(|now| *now != value)?;
-        Some(format!(
-            "detected topology value collision: driver reported \"{key}\":\"{value}\" but existing label is \
-             \"{key}\":\"{now}\""
-        ))
+        Some(NodeInfoError::TopologyCollision {
+            key: key.clone(),
+            reported: value.clone(),
+            existing: now.clone(),
+        })
     });
     collision.map_or(Ok(()), Err)
 }
@@ -235,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_in_one_place() {
+    fn topology_labels_must_not_collide() {
         let labels = |value: &str| Context::from([("zone".to_string(), value.to_string())]);
         assert!(check_labels(&labels("a"), &labels("a")).is_ok());
         assert!(check_labels(&Context::new(), &labels("a")).is_ok());

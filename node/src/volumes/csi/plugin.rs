@@ -1,4 +1,6 @@
 //! A driver behind a socket: the trait `Driver` in calls of CSI's node service. Nothing is decided here.
+//!
+//! Upstream: `pkg/volume/csi/csi_client.go`.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -13,16 +15,16 @@ use xebec_proto::csi::node_service_capability::{Type as Capability, rpc};
 
 use super::{calls, connect};
 use crate::metrics;
-use crate::volumes::driver::{Abilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
-use crate::volumes::home::Home;
+use crate::volumes::driver::{Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use crate::volumes::kubelet_dir::KubeletDir;
 
 /// How long a driver may take for one call, as with the kubelet.
-const LIMIT: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// See the module's documentation.
+/// A registered CSI plugin's node service.
 pub(super) struct Plugin {
     name: String,
-    home: Home,
+    kubelet_dir: KubeletDir,
     socket: PathBuf,
     /// Where the driver sees our directory.
     root: PathBuf,
@@ -30,19 +32,22 @@ pub(super) struct Plugin {
 
 impl Plugin {
     /// A driver that says that it is at `endpoint`, a path as it knows it.
-    pub(super) fn new(name: &str, home: &Home, endpoint: &str) -> Plugin {
+    pub(super) fn new(name: &str, kubelet_dir: &KubeletDir, endpoint: &str) -> Plugin {
         let endpoint = endpoint.strip_prefix("unix://").unwrap_or(endpoint);
-        let (socket, root) = home.resolve(Path::new(endpoint));
+        let (socket, root) = kubelet_dir.resolve(Path::new(endpoint));
         Plugin {
             name: name.into(),
-            home: home.clone(),
+            kubelet_dir: kubelet_dir.clone(),
             socket,
             root,
         }
     }
 
     fn path(&self, path: &Path) -> String {
-        self.home.shown(path, &self.root).display().to_string()
+        self.kubelet_dir
+            .shown(path, &self.root)
+            .display()
+            .to_string()
     }
 
     fn staging(&self, target: &Target) -> String {
@@ -60,18 +65,18 @@ impl Plugin {
         F: Future<Output = Result<Response<T>>>,
     {
         let begun = Instant::now();
-        let answer = async { call(NodeClient::new(connect(&self.socket).await?)).await };
-        let answer = match tokio::time::timeout(LIMIT, answer).await {
+        let response = async { call(NodeClient::new(connect(&self.socket).await?)).await };
+        let response = match tokio::time::timeout(CALL_TIMEOUT, response).await {
             Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
             // The connection broke, not the driver's work: it may still be at it.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(
                 Status::unavailable(format!("error reading from server: {}", status.message())),
             ),
-            Ok(answer) => answer.map(Response::into_inner),
+            Ok(response) => response.map(Response::into_inner),
         };
-        let code = answer.as_ref().err().map_or(Code::Ok, Status::code);
+        let code = response.as_ref().err().map_or(Code::Ok, Status::code);
         metrics::driver_called(&self.name, method, code, begun.elapsed());
-        answer
+        response
     }
 }
 
@@ -90,28 +95,28 @@ impl Driver for Plugin {
         })
     }
 
-    async fn abilities(&self) -> Result<Abilities> {
+    async fn capabilities(&self) -> Result<Capabilities> {
         let request = pb::NodeGetCapabilitiesRequest {};
         let call = |mut node: NodeClient<Channel>| async move {
             node.node_get_capabilities(request).await
         };
-        let answer = self.call("NodeGetCapabilities", call).await?;
-        let mut abilities = Abilities::default();
-        for capability in answer.capabilities {
-            let Some(Capability::Rpc(ability)) = capability.r#type else {
+        let response = self.call("NodeGetCapabilities", call).await?;
+        let mut capabilities = Capabilities::default();
+        for capability in response.capabilities {
+            let Some(Capability::Rpc(rpc_capability)) = capability.r#type else {
                 continue;
             };
-            match ability.r#type() {
-                rpc::Type::StageUnstageVolume => abilities.stage = true,
-                rpc::Type::GetVolumeStats => abilities.usage = true,
-                rpc::Type::ExpandVolume => abilities.expand = true,
-                rpc::Type::VolumeCondition => abilities.condition = true,
-                rpc::Type::SingleNodeMultiWriter => abilities.single_writer = true,
-                rpc::Type::VolumeMountGroup => abilities.mount_group = true,
+            match rpc_capability.r#type() {
+                rpc::Type::StageUnstageVolume => capabilities.stage = true,
+                rpc::Type::GetVolumeStats => capabilities.usage = true,
+                rpc::Type::ExpandVolume => capabilities.expand = true,
+                rpc::Type::VolumeCondition => capabilities.condition = true,
+                rpc::Type::SingleNodeMultiWriter => capabilities.single_writer = true,
+                rpc::Type::VolumeMountGroup => capabilities.mount_group = true,
                 rpc::Type::Unknown => {}
             }
         }
-        Ok(abilities)
+        Ok(capabilities)
     }
 
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
@@ -119,7 +124,7 @@ impl Driver for Plugin {
             volume_id: volume.handle.clone(),
             publish_context: volume.publish_context.clone(),
             staging_target_path: self.path(staging),
-            volume_capability: Some(calls::capability(volume, self.abilities().await?)),
+            volume_capability: Some(calls::capability(volume, self.capabilities().await?)),
             secrets: volume.secrets.clone(),
             volume_context: volume.context.clone(),
         };
@@ -144,7 +149,7 @@ impl Driver for Plugin {
             publish_context: volume.publish_context.clone(),
             staging_target_path: self.staging(target),
             target_path: self.path(&target.path),
-            volume_capability: Some(calls::capability(volume, self.abilities().await?)),
+            volume_capability: Some(calls::capability(volume, self.capabilities().await?)),
             readonly: target.read_only,
             secrets: volume.secrets.clone(),
             volume_context: volume.context.clone(),
@@ -174,13 +179,13 @@ impl Driver for Plugin {
                 limit_bytes: 0,
             }),
             staging_target_path: self.staging(target),
-            volume_capability: Some(calls::capability(volume, self.abilities().await?)),
+            volume_capability: Some(calls::capability(volume, self.capabilities().await?)),
             secrets: volume.secrets.clone(),
         };
         let call =
             |mut node: NodeClient<Channel>| async move { node.node_expand_volume(request).await };
-        let answer = self.call("NodeExpandVolume", call).await?;
-        Ok(answer.capacity_bytes)
+        let response = self.call("NodeExpandVolume", call).await?;
+        Ok(response.capacity_bytes)
     }
 
     async fn usage(&self, handle: &str, target: &Target) -> Result<Usage> {
@@ -192,7 +197,7 @@ impl Driver for Plugin {
         let call = |mut node: NodeClient<Channel>| async move {
             node.node_get_volume_stats(request).await
         };
-        let answer = self.call("NodeGetVolumeStats", call).await?;
-        Ok(calls::usage(answer))
+        let response = self.call("NodeGetVolumeStats", call).await?;
+        Ok(calls::usage(response))
     }
 }

@@ -1,5 +1,7 @@
-//! How drivers make themselves known: by a socket in a directory of this node (the kubelet's plugin registration, version 1). A driver is
+//! Drivers register by a socket in a directory of this node (the kubelet's plugin registration, version 1). A driver is
 //! here as long as its socket is.
+//!
+//! Upstream: `pkg/kubelet/pluginmanager`.
 
 use std::collections::HashMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -12,65 +14,95 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use rustix::fs::inotify::WatchFlags;
 use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::Status;
 use tonic::transport::Channel;
 use xebec_proto::pluginregistration as pb;
 use xebec_proto::pluginregistration::registration_client::RegistrationClient;
 
+use super::csi_node::NodeInfoError;
 use super::plugin::Plugin;
 use super::{CsiNode, connect};
 use crate::containerd::DirWatch;
-use crate::pull::describe;
+use crate::cri::describe;
 use crate::volumes::driver::{Driver, Drivers};
-use crate::volumes::home::Home;
+use crate::volumes::kubelet_dir::KubeletDir;
 
 /// The one type of plugin that is known here.
 const TYPE: &str = "CSIPlugin";
-/// How long a plugin may take to say who it is, and to hear whether it is taken.
-const LIMIT: Duration = Duration::from_secs(5);
+/// How long a plugin may take for `GetInfo`, and for `NotifyRegistrationStatus`.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Waits between tries to reach a plugin, doubled up to the last.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(120);
 
 /// When a driver's object is looked at again that did not ask for anything.
-const LOOK_PERIOD: Duration = Duration::from_secs(300);
+const RESYNC_PERIOD: Duration = Duration::from_secs(300);
+
+/// Why a plugin is not registered. What the plugin is notified of is in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum RegistrationError {
+    #[error("{}", describe(.0))]
+    Rpc(#[source] Box<Status>),
+    #[error("{0} timed out")]
+    Timeout(&'static str),
+    #[error("RegisterPlugin error -- no handler registered for plugin type: {kind} at socket {}", socket.display())]
+    UnknownType { kind: String, socket: PathBuf },
+    #[error(
+        "RegisterPlugin error -- plugin validation failed with err: validation failed for CSI Driver {name} at \
+         endpoint {endpoint}: None of the versions specified {versions:?} are supported"
+    )]
+    UnsupportedVersions {
+        name: String,
+        endpoint: String,
+        versions: Vec<String>,
+    },
+    #[error("RegisterPlugin error -- plugin registration failed with err: {0}")]
+    NodeInfo(#[from] NodeInfoError),
+}
+
+impl From<Status> for RegistrationError {
+    fn from(status: Status) -> Self {
+        Self::Rpc(Box::new(status))
+    }
+}
 
 struct Registry {
-    home: Home,
-    /// What the cluster's objects say of drivers.
+    kubelet_dir: KubeletDir,
+    /// The CSIDriver objects.
     policies: Store<CSIDriver>,
     drivers: Arc<Drivers>,
     csi_node: Arc<CsiNode>,
-    /// Held while the cluster is told of a driver, so that the last word is the true one.
-    turn: Mutex<()>,
+    /// Held while CSINode is updated for a driver, so that the last write is the current state.
+    lock: Mutex<()>,
 }
 
 /// A socket that was not replaced by another one: its inode and when that was made.
 type Identity = (u64, i64, i64);
 
-/// Follows the sockets until `stop`.
-pub(in crate::volumes) async fn follow(
-    home: Home,
+/// Watches the sockets until `stop`.
+pub(in crate::volumes) async fn watch(
+    kubelet_dir: KubeletDir,
     policies: Store<CSIDriver>,
     drivers: Arc<Drivers>,
     csi_node: Arc<CsiNode>,
     stop: CancellationToken,
 ) {
-    let directory = home.registry();
+    let directory = kubelet_dir.registry();
     let events =
         WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVED_TO | WatchFlags::MOVED_FROM;
     let watch = match DirWatch::new(&directory, events) {
         Ok(watch) => watch,
         Err(error) => {
-            tracing::warn!(%error, path = %directory.display(), "plugins cannot register");
+            tracing::warn!(%error, path = %directory.display(), "failed to watch the plugin registration directory; CSI plugins cannot register");
             return;
         }
     };
     let registry = Arc::new(Registry {
-        home,
+        kubelet_dir,
         policies,
         drivers,
         csi_node,
-        turn: Mutex::default(),
+        lock: Mutex::default(),
     });
     let mut known: HashMap<PathBuf, (Identity, DropGuard)> = HashMap::new();
     loop {
@@ -79,7 +111,11 @@ pub(in crate::volumes) async fn follow(
         for (path, identity) in found {
             known.entry(path.clone()).or_insert_with(|| {
                 let gone = CancellationToken::new();
-                tokio::spawn(registry.clone().keep(path, gone.clone(), stop.clone()));
+                tokio::spawn(
+                    registry
+                        .clone()
+                        .run_plugin(path, gone.clone(), stop.clone()),
+                );
                 (identity, gone.drop_guard())
             });
         }
@@ -88,7 +124,7 @@ pub(in crate::volumes) async fn follow(
             () = stop.cancelled() => return,
         };
         if let Err(error) = changes {
-            tracing::warn!(%error, "plugins are not followed any more");
+            tracing::warn!(%error, "stopped watching the plugin registration directory");
             // Those that are known stay.
             return stop.cancelled().await;
         }
@@ -108,8 +144,8 @@ fn sockets(directory: &Path) -> HashMap<PathBuf, Identity> {
 }
 
 impl Registry {
-    /// Takes the plugin in, and lets it go when its socket is gone. What the cluster knows stays when only the agent ends.
-    async fn keep(
+    /// Registers the plugin, and deregisters it when its socket is gone. What the cluster knows stays when only the agent ends.
+    async fn run_plugin(
         self: Arc<Self>,
         socket: PathBuf,
         gone: CancellationToken,
@@ -117,14 +153,14 @@ impl Registry {
     ) {
         let mut wait = FIRST_RETRY;
         let (name, driver) = loop {
-            let taken = tokio::select! {
-                taken = self.register(&socket) => taken,
+            let added = tokio::select! {
+                added = self.register(&socket) => added,
                 () = gone.cancelled() => return,
             };
-            match taken {
-                Ok(taken) => break taken,
+            match added {
+                Ok(added) => break added,
                 Err(error) => {
-                    tracing::warn!(error, socket = %socket.display(), "a plugin is not taken");
+                    tracing::warn!(%error, socket = %socket.display(), "CSI plugin registration failed");
                 }
             }
             tokio::select! {
@@ -132,7 +168,7 @@ impl Registry {
                 () = gone.cancelled() => return,
             }
         };
-        tracing::info!(driver = name, "a driver of volumes is here");
+        tracing::info!(driver = name, "registered CSI driver");
         tokio::select! {
             () = gone.cancelled() => {}
             () = self.refresh(&name, &*driver) => {}
@@ -140,106 +176,122 @@ impl Registry {
         if stop.is_cancelled() {
             return;
         }
-        let _alone = self.turn.lock().await;
+        let _guard = self.lock.lock().await;
         self.drivers.remove(&name, &driver);
         if self.drivers.get(&name).is_none() {
-            tracing::info!(driver = name, "a driver of volumes is gone");
+            tracing::info!(driver = name, "deregistered CSI driver");
             if let Err(error) = self.csi_node.uninstall(&name).await {
-                tracing::warn!(error, driver = name, "the cluster cannot be told");
+                tracing::warn!(%error, driver = name, "failed to remove the driver from CSINode");
             }
         }
     }
 
-    /// Tells the cluster anew how many volumes may be here, as often as the driver's object wants that.
+    /// Updates the volume limit in CSINode, as often as the CSIDriver asks (`nodeAllocatableUpdatePeriodSeconds`).
     async fn refresh(&self, name: &str, driver: &dyn Driver) {
         loop {
             let object = self.policies.get(&ObjectRef::new(name));
             let seconds = object.and_then(|o| o.spec.node_allocatable_update_period_seconds);
             let period = seconds.and_then(|seconds| u64::try_from(seconds).ok());
-            tokio::time::sleep(period.map_or(LOOK_PERIOD, Duration::from_secs)).await;
+            tokio::time::sleep(period.map_or(RESYNC_PERIOD, Duration::from_secs)).await;
             if period.is_none() {
                 continue;
             }
-            let told = match driver.info().await {
+            let notified = match driver.info().await {
                 Ok(info) => self.csi_node.install(name, &info).await,
-                Err(status) => Err(describe(&status)),
+                Err(status) => Err(NodeInfoError::GetInfo(status.into())),
             };
-            if let Err(error) = told {
-                tracing::warn!(error, driver = name, "the limit of volumes may be old");
+            if let Err(error) = notified {
+                tracing::warn!(%error, driver = name, "failed to update the driver's volume limit in CSINode");
             }
         }
     }
 
-    async fn register(&self, socket: &Path) -> Result<(String, Arc<dyn Driver>), String> {
-        let channel = connect(socket).await.map_err(|e| describe(&e))?;
+    async fn register(
+        &self,
+        socket: &Path,
+    ) -> Result<(String, Arc<dyn Driver>), RegistrationError> {
+        let channel = connect(socket).await?;
         let mut plugin = RegistrationClient::new(channel);
-        let info = tokio::time::timeout(LIMIT, plugin.get_info(pb::InfoRequest {})).await;
-        let info = info.map_err(|_| "GetInfo was not answered in time".to_string())?;
-        let info = info.map_err(|e| describe(&e))?.into_inner();
-        let taken = self.take(socket, &info).await;
-        let error = taken.as_ref().err().cloned().unwrap_or_default();
-        let told = notify(&mut plugin, error).await;
-        let driver = taken?;
-        if let Err(error) = told {
+        let info =
+            tokio::time::timeout(REGISTRATION_TIMEOUT, plugin.get_info(pb::InfoRequest {})).await;
+        let info = info.map_err(|_| RegistrationError::Timeout("GetInfo"))?;
+        let info = info?.into_inner();
+        let added = self.add_driver(socket, &info).await;
+        let error = added
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let notified = notify(&mut plugin, error).await;
+        let driver = added?;
+        if let Err(error) = notified {
             self.drivers.remove(&info.name, &driver);
             return Err(error);
         }
         Ok((info.name, driver))
     }
 
-    async fn take(&self, socket: &Path, info: &pb::PluginInfo) -> Result<Arc<dyn Driver>, String> {
-        let (name, place) = (&info.name, socket.display().to_string());
+    async fn add_driver(
+        &self,
+        socket: &Path,
+        info: &pb::PluginInfo,
+    ) -> Result<Arc<dyn Driver>, RegistrationError> {
+        let (name, socket_path) = (&info.name, socket.display().to_string());
         if info.r#type != TYPE {
-            let kind = &info.r#type;
-            return Err(format!(
-                "RegisterPlugin error -- no handler registered for plugin type: {kind} at socket {place}"
-            ));
+            return Err(RegistrationError::UnknownType {
+                kind: info.r#type.clone(),
+                socket: socket.into(),
+            });
         }
         let endpoint = Some(&info.endpoint).filter(|endpoint| !endpoint.is_empty());
-        let endpoint = endpoint.unwrap_or(&place);
-        check_versions(&info.supported_versions).map_err(|why| {
-            format!(
-                "RegisterPlugin error -- plugin validation failed with err: validation failed for CSI Driver {name} at \
-                 endpoint {endpoint}: {why}"
-            )
-        })?;
-        let driver: Arc<dyn Driver> = Arc::new(Plugin::new(name, &self.home, endpoint));
-        let failed = |why: String| {
-            format!("RegisterPlugin error -- plugin registration failed with err: {why}")
-        };
-        let about = driver.info().await.map_err(|e| failed(describe(&e)))?;
-        let _alone = self.turn.lock().await;
+        let endpoint = endpoint.unwrap_or(&socket_path);
+        if !supports_v1(&info.supported_versions) {
+            return Err(RegistrationError::UnsupportedVersions {
+                name: name.clone(),
+                endpoint: endpoint.clone(),
+                versions: info.supported_versions.clone(),
+            });
+        }
+        let driver: Arc<dyn Driver> = Arc::new(Plugin::new(name, &self.kubelet_dir, endpoint));
+        let about = driver
+            .info()
+            .await
+            .map_err(|e| NodeInfoError::GetInfo(e.into()))?;
+        let _guard = self.lock.lock().await;
         self.drivers.add(name, driver.clone());
         if let Err(error) = self.csi_node.install(name, &about).await {
             self.drivers.remove(name, &driver);
-            return Err(failed(error));
+            return Err(error.into());
         }
         Ok(driver)
     }
 }
 
-async fn notify(plugin: &mut RegistrationClient<Channel>, error: String) -> Result<(), String> {
+async fn notify(
+    plugin: &mut RegistrationClient<Channel>,
+    error: String,
+) -> Result<(), RegistrationError> {
     let status = pb::RegistrationStatus {
         plugin_registered: error.is_empty(),
         error,
     };
-    let told = tokio::time::timeout(LIMIT, plugin.notify_registration_status(status)).await;
-    let told = told.map_err(|_| "the plugin did not hear that it is taken".to_string())?;
-    told.map(|_| ()).map_err(|e| describe(&e))
+    let notified = tokio::time::timeout(
+        REGISTRATION_TIMEOUT,
+        plugin.notify_registration_status(status),
+    )
+    .await;
+    let notified = notified.map_err(|_| RegistrationError::Timeout("NotifyRegistrationStatus"))?;
+    notified?;
+    Ok(())
 }
 
 /// All versions 1.x of CSI suit each other.
-fn check_versions(versions: &[String]) -> Result<(), String> {
+fn supports_v1(versions: &[String]) -> bool {
     let is_first = |version: &String| {
         let number = version.trim_start_matches('v');
         number.split('.').next() == Some("1")
     };
-    if versions.iter().any(is_first) {
-        return Ok(());
-    }
-    Err(format!(
-        "None of the versions specified {versions:?} are supported"
-    ))
+    versions.iter().any(is_first)
 }
 
 #[cfg(test)]
@@ -250,7 +302,7 @@ mod tests {
     fn versions_one_are_taken() {
         let check = |versions: &[&str]| {
             let versions: Vec<String> = versions.iter().map(ToString::to_string).collect();
-            check_versions(&versions).is_ok()
+            supports_v1(&versions)
         };
         assert!(check(&["1.0.0"]) && check(&["0.3", "v1.9"]));
         assert!(!check(&[]) && !check(&["0.3.0"]) && !check(&["2.0", "10.1"]));

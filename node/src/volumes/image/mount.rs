@@ -8,6 +8,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 
 use super::snapshots::Mount;
+use crate::volumes::MountError;
 
 const NONE: Option<&str> = None;
 
@@ -16,8 +17,12 @@ fn flags() -> MsFlags {
 }
 
 /// Mounts the view on `target`, an empty directory.
-pub(super) fn mount(view: &Mount, target: &Path) -> Result<(), String> {
-    let failed = |e: Errno| format!("mount {} on {}: {e}", view.kind, target.display());
+pub(super) fn mount(view: &Mount, target: &Path) -> Result<(), MountError> {
+    let failed = |source| MountError::Mount {
+        fs_type: view.kind.clone(),
+        target: target.into(),
+        source,
+    };
     let source = PathBuf::from(&view.source);
     match view.kind.as_str() {
         "overlay" => overlay(&lower_layers(&view.options), target).map_err(failed),
@@ -26,12 +31,12 @@ pub(super) fn mount(view: &Mount, target: &Path) -> Result<(), String> {
             Err(Errno::ENODEV) => bind(&source, target).map_err(failed),
             other => other.map_err(failed),
         },
-        kind => Err(format!("snapshots of the type {kind} cannot be mounted")),
+        kind => Err(MountError::SnapshotType(kind.into())),
     }
 }
 
 /// Whether the kernel itself refuses writes below `path`, whatever flags further mounts of it have.
-pub(crate) fn is_sealed(path: &Path) -> bool {
+pub(crate) fn is_read_only_overlay(path: &Path) -> bool {
     statfs(path).is_ok_and(|found| found.filesystem_type() == OVERLAYFS_SUPER_MAGIC)
 }
 
@@ -41,7 +46,7 @@ fn bind(source: &Path, target: &Path) -> nix::Result<()> {
     nix::mount::mount(NONE, target, NONE, again, NONE)
 }
 
-/// The kernel takes one page of options: names relative to a directory that all layers share leave room for hundreds of them. A
+/// The kernel takes one page of options: names relative to a directory that all layers share leave space for hundreds of them. A
 /// thread of its own stands there, which no other part of the process notices.
 fn overlay(layers: &[PathBuf], target: &Path) -> nix::Result<()> {
     let shared = shared_directory(layers);

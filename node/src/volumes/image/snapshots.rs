@@ -13,7 +13,7 @@ use crate::cri::REQUEST_TIMEOUT;
 use crate::images::NAMESPACE;
 
 /// What nothing else refers to is garbage to containerd, unless it has this label.
-const KEEP: &str = "containerd.io/gc.root";
+const GC_ROOT_LABEL: &str = "containerd.io/gc.root";
 
 #[derive(Clone, PartialEq, Message)]
 struct ViewRequest {
@@ -29,7 +29,7 @@ struct ViewRequest {
 
 /// A request about a snapshot that exists.
 #[derive(Clone, PartialEq, Message)]
-struct Existing {
+struct SnapshotRequest {
     #[prost(string, tag = "1")]
     snapshotter: String,
     #[prost(string, tag = "2")]
@@ -64,15 +64,15 @@ pub(super) async fn view(
         snapshotter: snapshotter.into(),
         key: key.into(),
         parent: parent.into(),
-        labels: HashMap::from([(KEEP.into(), "xebec".into())]),
+        labels: HashMap::from([(GC_ROOT_LABEL.into(), "xebec".into())]),
     };
-    let answer: Mounts = match call(channel, "View", request).await {
+    let response: Mounts = match call(channel, "View", request).await {
         Err(status) if status.code() == Code::AlreadyExists => {
             call(channel, "Mounts", existing(snapshotter, key)).await?
         }
         other => other?,
     };
-    match <[Mount; 1]>::try_from(answer.mounts) {
+    match <[Mount; 1]>::try_from(response.mounts) {
         Ok([one]) => Ok(one),
         Err(many) => Err(Status::unimplemented(format!(
             "a snapshot with {} mounts",
@@ -90,8 +90,8 @@ pub(super) async fn remove(channel: &Channel, snapshotter: &str, key: &str) -> R
     }
 }
 
-fn existing(snapshotter: &str, key: &str) -> Existing {
-    Existing {
+fn existing(snapshotter: &str, key: &str) -> SnapshotRequest {
+    SnapshotRequest {
         snapshotter: snapshotter.into(),
         key: key.into(),
     }
@@ -112,6 +112,6 @@ where
     let mut client = tonic::client::Grpc::new(channel.clone());
     let ready = client.ready().await;
     ready.map_err(|e| Status::unavailable(e.to_string()))?;
-    let answer = client.unary(request, path, ProstCodec::<Q, A>::default());
-    Ok(answer.await?.into_inner())
+    let response = client.unary(request, path, ProstCodec::<Q, A>::default());
+    Ok(response.await?.into_inner())
 }

@@ -9,14 +9,14 @@ use tonic::Status;
 use super::folder::Description;
 use super::{DATA, IMAGE, LocalVolumes, Node, kind_of, loop_device};
 use crate::volumes::driver::{
-    Abilities, Amount, Driver, Form, NodeInfo, Result, Target, Usage, VolumeUse,
+    AccessType, Amount, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse,
 };
-use crate::volumes::program::{run, text};
-use crate::volumes::usage::{filled, signed};
+use crate::volumes::exec::{run, text};
+use crate::volumes::usage::{fs_usage, signed};
 use crate::volumes::{mounts, ownership};
 
 /// Reads write nothing: databases look at no access times.
-const ALWAYS: &str = "noatime";
+const DEFAULT_MOUNT_OPTIONS: &str = "noatime";
 
 #[async_trait]
 impl Driver for LocalVolumes {
@@ -29,8 +29,8 @@ impl Driver for LocalVolumes {
         })
     }
 
-    async fn abilities(&self) -> Result<Abilities> {
-        Ok(Abilities {
+    async fn capabilities(&self) -> Result<Capabilities> {
+        Ok(Capabilities {
             stage: true,
             usage: true,
             condition: true,
@@ -41,9 +41,9 @@ impl Driver for LocalVolumes {
     }
 
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
-        let (handle, form) = (volume.handle.clone(), volume.form.clone());
+        let (handle, access_type) = (volume.handle.clone(), volume.access_type.clone());
         let staging = staging.to_path_buf();
-        let work = move |node: &Node| node.stage(&handle, &form, &staging);
+        let work = move |node: &Node| node.stage(&handle, &access_type, &staging);
         self.work(&volume.handle, work).await
     }
 
@@ -54,16 +54,16 @@ impl Driver for LocalVolumes {
     }
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
-        let (handle, form) = (volume.handle.clone(), volume.form.clone());
+        let (handle, access_type) = (volume.handle.clone(), volume.access_type.clone());
         let target = target.clone();
-        let work = move |node: &Node| node.publish(&handle, &form, &target);
+        let work = move |node: &Node| node.publish(&handle, &access_type, &target);
         self.work(&volume.handle, work).await
     }
 
     async fn unpublish(&self, handle: &str, path: &Path) -> Result<()> {
         let path = path.to_path_buf();
         self.work(handle, move |_| {
-            mounts::take_back(&path).map_err(Status::internal)
+            mounts::cleanup_mount_point(&path).map_err(Status::from)
         })
         .await
     }
@@ -87,17 +87,19 @@ impl Driver for LocalVolumes {
 }
 
 impl Node {
-    fn stage(&self, handle: &str, form: &Form, staging: &Path) -> Result<()> {
+    fn stage(&self, handle: &str, access_type: &AccessType, staging: &Path) -> Result<()> {
         let description = self.folders.existing(handle)?;
-        let flags = match (form, &description.fs_type) {
-            (Form::Block, None) => None,
-            (Form::Mount { flags, .. }, Some(_)) => Some(flags),
-            (Form::Block, Some(_)) => {
+        let flags = match (access_type, &description.fs_type) {
+            (AccessType::Block, None) => None,
+            (AccessType::Mount { flags, .. }, Some(_)) => Some(flags),
+            (AccessType::Block, Some(_)) => {
                 return Err(mismatch(handle, "has a file system", "Filesystem"));
             }
-            (Form::Mount { .. }, None) => return Err(mismatch(handle, "is a raw device", "Block")),
+            (AccessType::Mount { .. }, None) => {
+                return Err(mismatch(handle, "is a raw device", "Block"));
+            }
         };
-        if mounts::at(staging).map_err(Status::internal)?.is_some() {
+        if mounts::at(staging)?.is_some() {
             return Ok(());
         }
         if !description.used {
@@ -111,14 +113,14 @@ impl Node {
         let folder = self.folders.path(handle)?;
         if description.project.is_some() {
             let data = folder.join(DATA);
-            return mounts::bind(&data, staging, false).map_err(Status::internal);
+            return mounts::bind(&data, staging, false).map_err(Status::from);
         }
         let image = folder.join(IMAGE);
         if let Err(error) = self.take(&image, description.bytes) {
             tracing::warn!(
                 volume = handle,
                 error = error.message(),
-                "not all blocks are reserved"
+                "failed to reserve all blocks of a local volume"
             );
         }
         match flags {
@@ -128,7 +130,7 @@ impl Node {
     }
 
     fn unstage(&self, handle: &str, staging: &Path) -> Result<()> {
-        mounts::unmount(staging).map_err(Status::internal)?;
+        mounts::unmount(staging)?;
         let image = self.folders.path(handle)?.join(IMAGE);
         match loop_device::of(&image) {
             Some(device) => loop_device::detach(&device, &image),
@@ -136,9 +138,9 @@ impl Node {
         }
     }
 
-    fn publish(&self, handle: &str, form: &Form, target: &Target) -> Result<()> {
+    fn publish(&self, handle: &str, access_type: &AccessType, target: &Target) -> Result<()> {
         let failed = |error| Status::internal(format!("{}: {error}", target.path.display()));
-        if *form == Form::Block {
+        if *access_type == AccessType::Block {
             let held = loop_device::attach(&self.folders.path(handle)?.join(IMAGE))?;
             // Not by its number: after a restart of the machine that would be another volume's.
             File::options()
@@ -146,18 +148,18 @@ impl Node {
                 .append(true)
                 .open(&target.path)
                 .map_err(failed)?;
-            return mounts::bind(&held.device, &target.path, false).map_err(Status::internal);
+            return mounts::bind(&held.device, &target.path, false).map_err(Status::from);
         }
         let staging = target.staging.as_deref().unwrap_or(Path::new(""));
-        if mounts::at(staging).map_err(Status::internal)?.is_none() {
-            let told = format!("volume {handle} is not mounted at {}", staging.display());
-            return Err(Status::failed_precondition(told));
+        if mounts::at(staging)?.is_none() {
+            let message = format!("volume {handle} is not mounted at {}", staging.display());
+            return Err(Status::failed_precondition(message));
         }
         if let Err(error) = ownership::open_if_unused(staging) {
-            tracing::warn!(volume = handle, %error, "only root can write to the new volume");
+            tracing::warn!(volume = handle, %error, "failed to set permissions of a new volume; only root can write to it");
         }
         std::fs::create_dir_all(&target.path).map_err(failed)?;
-        mounts::bind(staging, &target.path, target.read_only).map_err(Status::internal)
+        mounts::bind(staging, &target.path, target.read_only).map_err(Status::from)
     }
 
     fn usage(&self, handle: &str, target: &Target) -> Result<Usage> {
@@ -174,17 +176,15 @@ impl Node {
             });
         }
         let staging = target.staging.as_deref().unwrap_or(&target.path);
-        let mount = mounts::at(staging).map_err(Status::internal)?;
+        let mount = mounts::at(staging)?;
         let is_cut_off = mount.is_some_and(|mount| mount.read_only) && !target.read_only;
-        let trouble = match is_cut_off {
-            true => {
-                "the file system takes no more writes after an error; the kernel's log says which"
-            }
+        let condition_message = match is_cut_off {
+            true => "the file system is read-only after an error; see the kernel's log",
             false => "",
         };
         Ok(Usage {
-            trouble: Some(trouble.into()),
-            ..filled(&target.path)?
+            condition_message: Some(condition_message.into()),
+            ..fs_usage(&target.path)?
         })
     }
 }
@@ -198,7 +198,7 @@ fn mount(image: &Path, description: &Description, flags: &[String], staging: &Pa
     let held = loop_device::attach(image)?;
     let device = held.device.as_path();
     let flags = flags.iter().map(String::as_str);
-    let options: Vec<&str> = [ALWAYS].into_iter().chain(flags).collect();
+    let options: Vec<&str> = [DEFAULT_MOUNT_OPTIONS].into_iter().chain(flags).collect();
     let options = options.join(",");
     let (from, to) = (text(device)?, text(staging)?);
     let mounted = run("mount", &["-t", kind.name, "-o", &options, from, to]);
@@ -209,7 +209,7 @@ fn mount(image: &Path, description: &Description, flags: &[String], staging: &Pa
     // Databases want an empty directory. A check of the file system makes it again if it has something to put there.
     let _ = std::fs::remove_dir(staging.join("lost+found"));
     match grows {
-        true => kind.grow(device, staging),
+        true => kind.expand(device, staging),
         false => Ok(()),
     }
 }

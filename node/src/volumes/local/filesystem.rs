@@ -1,18 +1,18 @@
 //! The file systems that a local volume may have: how each is made, checked and grown, with what suits a database.
 //!
-//! It must not know where images lie or who uses them.
+//! It must not know where images are stored or who uses them.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use node_io::find_program;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tonic::Status;
 
-use crate::containerd::find_program;
 use crate::volumes::driver::Result;
-use crate::volumes::program::{outcome, outcome_with, run, text};
+use crate::volumes::exec::{outcome, outcome_with, run, text};
 
 const MIB: u64 = 1 << 20;
 /// How much of a file is read to find out how large its file system is, in bytes.
@@ -82,13 +82,13 @@ pub(super) fn usual(bytes: u64) -> &'static Kind {
             .iter()
             .all(Option::is_some)
     };
-    match may_grow_ext4() || bytes < xfs.least_bytes || !has_tools() {
+    match can_expand_ext4_online() || bytes < xfs.least_bytes || !has_tools() {
         true => ext4,
         false => xfs,
     }
 }
 
-fn may_grow_ext4() -> bool {
+fn can_expand_ext4_online() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("CapEff:"));
     let held = line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok());
@@ -103,27 +103,27 @@ impl Kind {
         run(program, &all).map(drop)
     }
 
-    /// Makes a file system ready that nobody has mounted: mends what a crash left, and lets it fill its file. Answers whether it must
-    /// `grow` once it is mounted.
+    /// Makes a file system ready that nobody has mounted: repairs what a crash left, and lets it fill its file. Returns whether it must
+    /// `expand` once it is mounted.
     pub(super) fn prepare(&self, image: &Path) -> Result<bool> {
         if self.name != "ext4" {
-            // xfs mends itself when it is mounted, and grows only then.
-            return self.lacks(image);
+            // xfs repairs itself when it is mounted, and grows only then.
+            return self.needs_expansion(image);
         }
         let (path, locked) = (text(image)?, lock(image)?);
         check(&locked, &["-p", path])?;
-        if self.lacks(image)? {
+        if self.needs_expansion(image)? {
             check(&locked, &["-f", "-p", path])?;
-            let (code, told) = outcome_with(&locked, "resize2fs", &[path])?;
+            let (code, message) = outcome_with(&locked, "resize2fs", &[path])?;
             if code != 0 {
-                return Err(Status::internal(told));
+                return Err(Status::internal(message));
             }
         }
         Ok(false)
     }
 
-    /// Whether the file has room for more than the file system counts as its own.
-    fn lacks(&self, image: &Path) -> Result<bool> {
+    /// Whether the file has space for more than the file system counts as its own.
+    fn needs_expansion(&self, image: &Path) -> Result<bool> {
         let read = || {
             let file = File::open(image)?;
             let mut head = vec![0; HEAD_BYTES];
@@ -133,24 +133,24 @@ impl Kind {
         let (own, all) =
             read().map_err(|e| Status::internal(format!("{}: {e}", image.display())))?;
         let own = own.ok_or_else(|| {
-            let told = format!(
+            let message = format!(
                 "{} holds no {} file system any more",
                 image.display(),
                 self.name
             );
-            Status::data_loss(told)
+            Status::data_loss(message)
         })?;
         Ok(own + MIB <= all)
     }
 
-    /// See [`grow_mounted`].
-    pub(super) fn grow(&self, device: &Path, mounted_at: &Path) -> Result<()> {
-        grow_mounted(self.name, device, mounted_at)
+    /// See [`expand_mounted`].
+    pub(super) fn expand(&self, device: &Path, mounted_at: &Path) -> Result<()> {
+        expand_mounted(self.name, device, mounted_at)
     }
 }
 
 /// Lets a mounted file system fill its device. Fails with `Unavailable` where the kernel allows that only to one that is not mounted.
-pub(in crate::volumes) fn grow_mounted(
+pub(in crate::volumes) fn expand_mounted(
     fs_type: &str,
     device: &Path,
     mounted_at: &Path,
@@ -160,10 +160,10 @@ pub(in crate::volumes) fn grow_mounted(
         "btrfs" => run("btrfs", &["filesystem", "resize", "max", text(mounted_at)?]).map(drop),
         "ext3" | "ext4" => match outcome("resize2fs", &[text(device)?])? {
             (0, _) => Ok(()),
-            (_, told) if told.contains("Permission denied") => Err(Status::unavailable(
+            (_, message) if message.contains("Permission denied") => Err(Status::unavailable(
                 "the agent lacks CAP_SYS_RESOURCE, so ext4 grows only when no pod has it mounted",
             )),
-            (_, told) => Err(Status::internal(told)),
+            (_, message) => Err(Status::internal(message)),
         },
         other => Err(Status::invalid_argument(format!(
             "a file system of the type {other} cannot be expanded: only ext3, ext4, xfs and btrfs"
@@ -173,22 +173,22 @@ pub(in crate::volumes) fn grow_mounted(
 
 /// Keeps all others from an image that nobody has mounted: programs that have outlived their agent may be at work on it.
 fn lock(image: &Path) -> Result<File> {
-    let told = |error: &dyn std::fmt::Display| format!("{}: {error}", image.display());
-    let file = File::open(image).map_err(|error| Status::internal(told(&error)))?;
+    let message = |error: &dyn std::fmt::Display| format!("{}: {error}", image.display());
+    let file = File::open(image).map_err(|error| Status::internal(message(&error)))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
-        Err(Errno::WOULDBLOCK) => Err(Status::unavailable(told(&"a program is at work on it"))),
-        Err(error) => Err(Status::internal(told(&error))),
+        Err(Errno::WOULDBLOCK) => Err(Status::unavailable(message(&"another program is using it"))),
+        Err(error) => Err(Status::internal(message(&error))),
     }
 }
 
-/// Lets e2fsck mend what it can without being asked.
+/// Lets e2fsck repair what it can without being asked.
 fn check(locked: &File, arguments: &[&str]) -> Result<()> {
     match outcome_with(locked, "e2fsck", arguments)? {
         // 1: errors were corrected.
         (0 | 1, _) => Ok(()),
-        (_, told) => Err(Status::data_loss(format!(
-            "the volume's file system has errors that are for a person to mend: {told}"
+        (_, message) => Err(Status::data_loss(format!(
+            "the volume's file system has errors that need manual repair: {message}"
         ))),
     }
 }
@@ -251,19 +251,28 @@ mod tests {
             let file = File::create(&image).expect("a file");
             file.set_len(kind.least_bytes).expect("a size");
             kind.make(&image).expect("made");
-            assert!(!kind.lacks(&image).expect("read"), "{}", kind.name);
+            assert!(
+                !kind.needs_expansion(&image).expect("read"),
+                "{}",
+                kind.name
+            );
             file.set_len(2 * kind.least_bytes).expect("a size");
-            assert!(kind.lacks(&image).expect("read"), "{}", kind.name);
+            assert!(kind.needs_expansion(&image).expect("read"), "{}", kind.name);
             if kind.name == "ext4" {
                 let other = lock(&image).expect("locked");
                 kind.prepare(&image).expect_err("somebody is at work");
                 drop(other);
             }
             let grows = kind.prepare(&image).expect("prepared");
-            assert_eq!(kind.lacks(&image).expect("read"), grows, "{}", kind.name);
+            assert_eq!(
+                kind.needs_expansion(&image).expect("read"),
+                grows,
+                "{}",
+                kind.name
+            );
             file.set_len(0).expect("emptied");
             file.set_len(kind.least_bytes).expect("a size");
-            let lost = kind.lacks(&image).expect_err("nothing is on it");
+            let lost = kind.needs_expansion(&image).expect_err("nothing is on it");
             assert_eq!(lost.code(), tonic::Code::DataLoss);
         }
     }

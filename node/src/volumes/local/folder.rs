@@ -1,11 +1,11 @@
 //! The folder of each local volume: `HANDLE/` with its data and a description.
 //!
-//! A volume is made beside its place (`.new-HANDLE`) and then renamed; it is renamed (`.gone-HANDLE`) before it is removed. So a crash
+//! A volume is made beside its final path (`.new-HANDLE`) and then renamed; it is renamed (`.gone-HANDLE`) before it is removed. So a crash
 //! leaves a whole volume or none, and `sweep` removes the rest. It must not know what the data are.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(super) struct Folders {
     root: PathBuf,
 }
 
-/// What to answer after an error at this path.
+/// The status for an error at this path.
 pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> Status {
     let path = path.display().to_string();
     move |error| match error.kind() {
@@ -88,7 +88,7 @@ impl Folders {
         match begins && handle.len() <= MAX_HANDLE_BYTES && handle.bytes().all(is_name) {
             true => Ok(self.root.join(handle)),
             false => Err(Status::invalid_argument(format!(
-                "{handle:?} is no handle of a local volume"
+                "{handle:?} is not a valid handle of a local volume"
             ))),
         }
     }
@@ -129,10 +129,10 @@ impl Folders {
         description: &Description,
         fill: impl FnOnce(&Path) -> Result<()>,
     ) -> Result<()> {
-        let place = self.path(handle)?;
+        let location = self.path(handle)?;
         let beside = self.root.join(format!("{NEW}{handle}"));
         remove(&beside).map_err(failed(&beside))?;
-        let made = self.make(&place, &beside, description, fill);
+        let made = self.make(&location, &beside, description, fill);
         if made.is_err() && step().is_ok() {
             let _ = remove(&beside);
         }
@@ -141,12 +141,12 @@ impl Folders {
 
     fn make(
         &self,
-        place: &Path,
+        location: &Path,
         beside: &Path,
         description: &Description,
         fill: impl FnOnce(&Path) -> Result<()>,
     ) -> Result<()> {
-        let failed = failed(place);
+        let failed = failed(location);
         let mut private = DirBuilder::new();
         private.mode(0o700).create(beside).map_err(&failed)?;
         step().map_err(&failed)?;
@@ -155,7 +155,7 @@ impl Folders {
         let rest = || {
             write(beside, description)?;
             step()?;
-            std::fs::rename(beside, place)?;
+            std::fs::rename(beside, location)?;
             step()?;
             sync(&self.root)
         };
@@ -164,20 +164,20 @@ impl Folders {
 
     /// Replaces the description of a volume.
     pub(super) fn describe(&self, handle: &str, description: &Description) -> Result<()> {
-        let place = self.path(handle)?;
-        write(&place, description).map_err(failed(&place))
+        let location = self.path(handle)?;
+        write(&location, description).map_err(failed(&location))
     }
 
     /// Removes a volume with all that it holds; one that is not there is gone already.
     pub(super) fn remove(&self, handle: &str) -> Result<()> {
-        let (place, gone) = (
+        let (location, gone) = (
             self.path(handle)?,
             self.root.join(format!("{GONE}{handle}")),
         );
         let work = || {
             remove(&gone)?;
             step()?;
-            match std::fs::rename(&place, &gone) {
+            match std::fs::rename(&location, &gone) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 renamed => renamed?,
             }
@@ -186,7 +186,7 @@ impl Folders {
             step()?;
             remove(&gone)
         };
-        work().map_err(failed(&place))
+        work().map_err(failed(&location))
     }
 
     /// Removes what a crash has left half made or half removed. To be called before anything else is.
@@ -197,9 +197,9 @@ impl Folders {
             let name = name.to_string_lossy();
             if name.starts_with(NEW) || name.starts_with(GONE) {
                 let path = entry.path();
-                tracing::info!(path = %path.display(), "removing what is left of a volume");
+                tracing::info!(path = %path.display(), "removing the remains of a local volume");
                 if let Err(error) = remove(&path) {
-                    tracing::warn!(%error, path = %path.display(), "it stays until the next start");
+                    tracing::warn!(%error, path = %path.display(), "failed to remove the remains of a local volume; retrying at the next start");
                 }
             }
         }
@@ -207,18 +207,13 @@ impl Folders {
     }
 }
 
-/// Writes beside and renames: a crash leaves the old text or the new one.
+/// A crash leaves the old text or the new one.
 fn write(folder: &Path, description: &Description) -> io::Result<()> {
-    let (beside, place) = (folder.join(".volume.json"), folder.join(DESCRIPTION));
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&beside)?;
-    file.write_all(&serde_json::to_vec_pretty(description)?)?;
-    file.sync_all()?;
+    let mut draft = atomic_file::Draft::create(&folder.join(DESCRIPTION), 0o600)?;
+    draft.append(&serde_json::to_vec_pretty(description)?)?;
     step()?;
-    std::fs::rename(&beside, &place)?;
-    step()?;
-    sync(folder)
+    draft.finish()?;
+    step()
 }
 
 #[cfg(test)]

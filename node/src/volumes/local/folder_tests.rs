@@ -34,11 +34,11 @@ fn fill(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("data"), "data").map_err(failed(folder))
 }
 
-/// Runs `work` with a crash after each number of steps, until it ends without one; `judge` sees what the next start finds.
+/// Runs `work` with a crash after each number of steps, until it ends without one; `verify` sees what the next start finds.
 fn with_crashes(
     prepare: impl Fn(&Folders),
     work: impl Fn(&Folders) -> Result<()>,
-    judge: impl Fn(Option<Description>),
+    verify: impl Fn(Option<Description>),
 ) {
     for steps in 0.. {
         let directory = tempfile::tempdir().expect("a directory");
@@ -56,7 +56,7 @@ fn with_crashes(
             let data = again.path("v").expect("a handle").join("data");
             assert_eq!(std::fs::read(data).expect("the data"), b"data");
         }
-        judge(found);
+        verify(found);
         work(&again).expect("the same once more");
         if ended.is_ok() {
             assert!(steps > 1, "there are steps to go down at");
@@ -80,11 +80,11 @@ fn a_volume_is_there_whole_or_not_at_all() {
 #[test]
 fn a_description_is_the_old_or_the_new_one() {
     let made = |folders: &Folders| folders.create("v", &description(1), fill).expect("made");
-    let grow = |folders: &Folders| folders.describe("v", &description(2));
+    let expand = |folders: &Folders| folders.describe("v", &description(2));
     let either = |found: Option<Description>| {
         assert!([1, 2].contains(&found.expect("it stays").bytes));
     };
-    with_crashes(made, grow, either);
+    with_crashes(made, expand, either);
 }
 
 #[test]

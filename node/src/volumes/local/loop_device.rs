@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use tonic::Status;
 
 use crate::volumes::driver::Result;
-use crate::volumes::program::{run, text};
+use crate::volumes::exec::{run, text};
 
 const BLOCK_DEVICES: &str = "/sys/block";
 
 /// A device that stays its file's as long as this lives.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct LoopDevice {
     pub(super) device: PathBuf,
     _open: File,
 }
@@ -34,8 +34,8 @@ pub(crate) fn below(root: &Path) -> Vec<(PathBuf, PathBuf)> {
 }
 
 fn file_behind(name: &OsStr) -> Option<PathBuf> {
-    let place = Path::new(BLOCK_DEVICES).join(name);
-    let file = std::fs::read_to_string(place.join("loop/backing_file")).ok()?;
+    let location = Path::new(BLOCK_DEVICES).join(name);
+    let file = std::fs::read_to_string(location.join("loop/backing_file")).ok()?;
     let file = file.trim_end_matches('\n').trim_end_matches(" (deleted)");
     Some(PathBuf::from(file))
 }
@@ -46,14 +46,14 @@ pub(super) fn of(file: &Path) -> Option<PathBuf> {
 }
 
 /// Holds the device, if the file is behind it still.
-fn hold(device: &Path, file: &Path) -> Result<Option<Held>> {
+fn hold(device: &Path, file: &Path) -> Result<Option<LoopDevice>> {
     let open = match File::open(device) {
         // It is just being freed.
         Err(error) if error.raw_os_error() == Some(libc::ENXIO) => return Ok(None),
         open => open.map_err(|e| Status::internal(format!("{}: {e}", device.display())))?,
     };
     let now = file_behind(device.file_name().unwrap_or_default());
-    let held = Held {
+    let held = LoopDevice {
         device: device.to_path_buf(),
         _open: open,
     };
@@ -61,16 +61,16 @@ fn hold(device: &Path, file: &Path) -> Result<Option<Held>> {
 }
 
 /// Attaches the file, if it is not attached already.
-pub(super) fn attach(file: &Path) -> Result<Held> {
+pub(super) fn attach(file: &Path) -> Result<LoopDevice> {
     let device = match of(file) {
         Some(device) => device,
-        None => attach_anew(file)?,
+        None => attach_new_device(file)?,
     };
     let held = hold(&device, file)?;
     held.ok_or_else(|| Status::unavailable(format!("{} was just freed", device.display())))
 }
 
-fn attach_anew(file: &Path) -> Result<PathBuf> {
+fn attach_new_device(file: &Path) -> Result<PathBuf> {
     let device = run("losetup", &["--find", "--show", text(file)?])?;
     // Past the host's page cache: what is in it would be there twice. A file system that cannot do it goes on without.
     if let Err(error) = run("losetup", &["--direct-io=on", &device]) {
@@ -86,7 +86,7 @@ fn keep_blocks(device: &Path) {
     let name = device.file_name().unwrap_or_default();
     let limit = Path::new(BLOCK_DEVICES).join(name);
     if let Err(error) = std::fs::write(limit.join("queue/discard_max_bytes"), "0") {
-        tracing::debug!(device = %device.display(), %error, "blocks that are freed may be given back");
+        tracing::debug!(device = %device.display(), %error, "failed to disable discard on a loop device");
     }
 }
 

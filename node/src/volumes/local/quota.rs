@@ -3,13 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::containerd::find_program;
+use node_io::find_program;
+
 use crate::volumes::driver::Result;
+use crate::volumes::exec::{run, text};
 use crate::volumes::mounts;
-use crate::volumes::program::{run, text};
 
 /// What mount options say that projects are counted and held to their limits, on ext4 and on xfs.
-const SWITCHED_ON: [&str; 2] = ["prjquota", "pquota"];
+const QUOTA_OPTIONS: [&str; 2] = ["prjquota", "pquota"];
 /// Mark directories with their project, and set its limit.
 const TOOLS: [&str; 2] = ["chattr", "setquota"];
 /// Projects are numbered from here on: below are those of users, and of other programs that number them.
@@ -23,12 +24,12 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
-    /// Those of the disk on which a directory lies, if they are switched on and there is what sets them.
+    /// Those of the disk on which a directory is, if they are switched on and there is what sets them.
     pub(super) fn of(directory: &Path) -> Option<Quotas> {
         let all = mounts::below(Path::new("/")).ok()?;
         let over = all.into_iter().filter(|m| directory.starts_with(&m.point));
         let disk = over.max_by_key(|mount| mount.point.components().count())?;
-        let is_on = disk.options.split(',').any(|o| SWITCHED_ON.contains(&o));
+        let is_on = disk.options.split(',').any(|o| QUOTA_OPTIONS.contains(&o));
         let has_tools = TOOLS.iter().all(|name| find_program(name).is_some());
         (is_on && has_tools).then_some(Quotas {
             mounted_at: disk.point,

@@ -1,5 +1,5 @@
-//! Tells the cluster how much room the node has for volumes: as an annotation of its own Node object, from which the leader makes
-//! CSIStorageCapacity objects. Thus nodes need no rights that a kubelet has not.
+//! Reports the node's capacity for volumes: as an annotation of its own Node object, from which the leader makes
+//! CSIStorageCapacity objects. Thus nodes need no permissions beyond a kubelet's.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::api::message;
 use crate::shared::Shared;
 
 /// Bytes that new volumes may take.
-const ROOM: &str = "local.xebec.io/room";
+const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
 /// Volumes that no pod ever had, joined by commas. Nobody may know of them any more: a leader went down before it could write down
 /// what it had asked for.
 const UNUSED: &str = "local.xebec.io/unused-volumes";
@@ -24,48 +24,48 @@ const USED: &str = "local.xebec.io/used-volumes";
 const MAX_USED: usize = 400;
 /// How often the disk is looked at: images, logs and pods fill it as well.
 const LOOK_PERIOD: Duration = Duration::from_secs(60);
-/// Volumes come in groups, and are used at once: all that happens within this time is told together.
-const GATHER: Duration = Duration::from_secs(1);
-/// A change of less than this share of the room is not told, nor one of less than so many bytes.
-const LEAST_SHARE: u64 = 16;
-const LEAST_BYTES: u64 = 256 << 20;
+/// Volumes come in groups, and are used at once: all that happens within this time is reported together.
+const BATCH_WINDOW: Duration = Duration::from_secs(1);
+/// A change of less than this share of the capacity is not reported, nor one of less than so many bytes.
+const MIN_CHANGE_DIVISOR: u64 = 16;
+const MIN_CHANGE_BYTES: u64 = 256 << 20;
 
-/// What is told.
+/// What is reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Report {
-    room: u64,
+struct CapacityReport {
+    capacity: u64,
     unused: String,
     used: String,
 }
 
 /// Keeps the annotations true until `stop`.
-pub(crate) async fn keep_told(shared: std::sync::Arc<Shared>, stop: CancellationToken) {
+pub(crate) async fn publish_capacity(shared: std::sync::Arc<Shared>, stop: CancellationToken) {
     let volumes = shared.local_volumes.clone();
     let nodes: Api<NodeObject> = Api::all(shared.client.clone());
     let mut own = shared.node.subscribe();
     let work = async {
         loop {
-            let told = Report::read(shared.node.borrow().metadata.annotations.as_ref());
+            let reported = CapacityReport::read(shared.node.borrow().metadata.annotations.as_ref());
             let now = volumes.report().await;
-            if now.is_news(told.as_ref()) {
+            if now.is_significant(reported.as_ref()) {
                 let unused = Some(&now.unused).filter(|names| !names.is_empty());
                 let used = Some(&now.used).filter(|names| !names.is_empty());
-                let annotations = json!({ROOM: now.room.to_string(), UNUSED: unused, USED: used});
+                let annotations = json!({CAPACITY_ANNOTATION: now.capacity.to_string(), UNUSED: unused, USED: used});
                 let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
                 let name = &shared.config.node_name;
                 match nodes.patch(name, &PatchParams::default(), &patch).await {
                     Ok(node) => drop(shared.node.send_replace(std::sync::Arc::new(node))),
                     Err(error) => tracing::warn!(
                         error = message(&error),
-                        "cannot tell how much room there is for volumes"
+                        "failed to report the capacity for local volumes"
                     ),
                 }
             }
             tokio::select! {
                 () = tokio::time::sleep(LOOK_PERIOD) => {}
                 // A restore takes the annotations back, or the whole Node.
-                Ok(()) = own.changed() => tokio::time::sleep(GATHER).await,
-                () = volumes.0.changed.notified() => tokio::time::sleep(GATHER).await,
+                Ok(()) = own.changed() => tokio::time::sleep(BATCH_WINDOW).await,
+                () = volumes.0.changed.notified() => tokio::time::sleep(BATCH_WINDOW).await,
             }
         }
     };
@@ -73,7 +73,7 @@ pub(crate) async fn keep_told(shared: std::sync::Arc<Shared>, stop: Cancellation
 }
 
 impl LocalVolumes {
-    async fn report(&self) -> Report {
+    async fn report(&self) -> CapacityReport {
         let node = self.0.clone();
         let report = tokio::task::spawn_blocking(move || node.report());
         report.await.unwrap_or_default()
@@ -81,7 +81,7 @@ impl LocalVolumes {
 }
 
 impl Node {
-    fn report(&self) -> Report {
+    fn report(&self) -> CapacityReport {
         let mut all = self.folders.all();
         all.sort_by(|a, b| a.0.cmp(&b.0));
         let (used, unused): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, volume)| volume.used);
@@ -90,33 +90,33 @@ impl Node {
         let used: Vec<_> = used
             .map(|(handle, volume)| format!("{handle}={}", volume.claim))
             .collect();
-        Report {
-            room: self.disk().map_or(0, |disk| self.keep.room(disk)),
+        CapacityReport {
+            capacity: self.disk().map_or(0, |disk| self.keep.capacity(disk)),
             unused: unused.join(","),
             used: used.join(","),
         }
     }
 }
 
-impl Report {
-    fn read(annotations: Option<&BTreeMap<String, String>>) -> Option<Report> {
+impl CapacityReport {
+    fn read(annotations: Option<&BTreeMap<String, String>>) -> Option<CapacityReport> {
         let annotations = annotations?;
-        Some(Report {
-            room: annotations.get(ROOM)?.parse().ok()?,
+        Some(CapacityReport {
+            capacity: annotations.get(CAPACITY_ANNOTATION)?.parse().ok()?,
             unused: annotations.get(UNUSED).cloned().unwrap_or_default(),
             used: annotations.get(USED).cloned().unwrap_or_default(),
         })
     }
 
     /// Whether this is worth a write.
-    fn is_news(&self, told: Option<&Report>) -> bool {
-        told.is_none_or(|told| {
-            let change = self.room.abs_diff(told.room);
-            let runs_out = (self.room == 0) != (told.room == 0);
-            self.unused != told.unused
-                || self.used != told.used
+    fn is_significant(&self, reported: Option<&CapacityReport>) -> bool {
+        reported.is_none_or(|reported| {
+            let change = self.capacity.abs_diff(reported.capacity);
+            let runs_out = (self.capacity == 0) != (reported.capacity == 0);
+            self.unused != reported.unused
+                || self.used != reported.used
                 || runs_out
-                || change >= LEAST_BYTES.max(told.room / LEAST_SHARE)
+                || change >= MIN_CHANGE_BYTES.max(reported.capacity / MIN_CHANGE_DIVISOR)
         })
     }
 }
@@ -129,13 +129,17 @@ mod tests {
 
     #[test]
     fn small_changes_are_not_written() {
-        let report = |room, unused: &str| Report {
-            room,
+        let report = |capacity, unused: &str| CapacityReport {
+            capacity,
             unused: unused.into(),
             used: String::new(),
         };
-        let check = |now: Report, told: Option<Report>, expect| {
-            assert_eq!(now.is_news(told.as_ref()), expect, "{now:?} {told:?}");
+        let check = |now: CapacityReport, reported: Option<CapacityReport>, expect| {
+            assert_eq!(
+                now.is_significant(reported.as_ref()),
+                expect,
+                "{now:?} {reported:?}"
+            );
         };
         check(report(0, ""), None, true);
         check(report(100 * GIB, ""), Some(report(101 * GIB, "")), false);

@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use node_io::find_program;
+
 use super::*;
-use crate::containerd::find_program;
-use crate::volumes::driver::{AccessMode, Context, Driver, Form, Target, VolumeUse};
+use crate::volumes::driver::{AccessMode, AccessType, Context, Driver, Target, VolumeUse};
 
 mod quotas;
 
@@ -24,35 +25,35 @@ fn missing() -> Option<String> {
     absent.or_else(|| (!Path::new("/dev/loop-control").exists()).then(|| "no loop devices".into()))
 }
 
-/// A node with volumes, and the places where a pod has one.
-struct Bed {
+/// A node with volumes, and the paths where a pod has one.
+struct Fixture {
     directory: tempfile::TempDir,
     volumes: LocalVolumes,
 }
 
-impl Bed {
-    fn new() -> Option<Bed> {
+impl Fixture {
+    fn new() -> Option<Fixture> {
         if let Some(why) = missing() {
             skip::because(why);
             return None;
         }
-        Some(Bed::on(std::env::temp_dir().as_path()))
+        Some(Fixture::on(std::env::temp_dir().as_path()))
     }
 
-    fn on(disk: &Path) -> Bed {
+    fn on(disk: &Path) -> Fixture {
         let directory = tempfile::tempdir_in(disk).expect("a directory");
         let volumes = open(directory.path());
-        Bed { directory, volumes }
+        Fixture { directory, volumes }
     }
 
     fn root(&self) -> PathBuf {
         self.directory.path().canonicalize().expect("a path")
     }
 
-    fn place(&self, name: &str) -> PathBuf {
-        let place = self.root().join(name);
-        std::fs::create_dir_all(&place).expect("made");
-        place
+    fn location(&self, name: &str) -> PathBuf {
+        let location = self.root().join(name);
+        std::fs::create_dir_all(&location).expect("made");
+        location
     }
 
     fn image(&self, handle: &str) -> PathBuf {
@@ -62,8 +63,8 @@ impl Bed {
 
     fn target(&self, pod: &str, handle: &str) -> Target {
         Target {
-            staging: Some(self.place(&format!("staging-{handle}"))),
-            path: self.place("pods").join(format!("{pod}-{handle}")),
+            staging: Some(self.location(&format!("staging-{handle}"))),
+            path: self.location("pods").join(format!("{pod}-{handle}")),
             read_only: false,
         }
     }
@@ -112,14 +113,14 @@ impl Bed {
     /// Nothing is mounted, attached or kept any more.
     fn is_clean(&self) {
         let root = self.root();
-        assert_eq!(mounts::below(&root), Ok(Vec::new()));
+        assert_eq!(mounts::below(&root).expect("mountinfo"), []);
         assert_eq!(loop_device::below(&root), Vec::new());
         let left = std::fs::read_dir(root.join(DIRECTORY)).expect("read");
         assert_eq!(left.count(), 0, "volumes are left");
     }
 }
 
-impl Drop for Bed {
+impl Drop for Fixture {
     /// A test that failed leaves no device behind.
     fn drop(&mut self) {
         let root = self.root();
@@ -132,7 +133,7 @@ impl Drop for Bed {
 
 fn open(data_dir: &Path) -> LocalVolumes {
     let eviction = "nodefs.available<1Mi".parse().expect("valid");
-    let keep = Keep {
+    let keep = Reserved {
         eviction,
         system: 0,
     };
@@ -140,8 +141,8 @@ fn open(data_dir: &Path) -> LocalVolumes {
     LocalVolumes(Arc::new(node))
 }
 
-fn wanted(handle: &str, mib: u64) -> Wanted {
-    Wanted {
+fn wanted(handle: &str, mib: u64) -> VolumeRequest {
+    VolumeRequest {
         handle: handle.into(),
         bytes: mib * MIB,
         fs_type: "ext4".into(),
@@ -150,10 +151,10 @@ fn wanted(handle: &str, mib: u64) -> Wanted {
     }
 }
 
-fn volume(handle: &str, form: Form) -> VolumeUse {
+fn volume(handle: &str, access_type: AccessType) -> VolumeUse {
     VolumeUse {
         handle: handle.into(),
-        form,
+        access_type,
         mode: AccessMode::ReadWriteOnce,
         context: Context::new(),
         publish_context: Context::new(),
@@ -161,8 +162,8 @@ fn volume(handle: &str, form: Form) -> VolumeUse {
     }
 }
 
-fn mounted() -> Form {
-    Form::Mount {
+fn mounted() -> AccessType {
+    AccessType::Mount {
         fs_type: "ext4".into(),
         flags: Vec::new(),
         group: None,
@@ -179,114 +180,141 @@ fn write(path: &Path, mib: u64) -> std::io::Result<()> {
 
 #[tokio::test]
 async fn a_full_volume_hurts_nobody_else() {
-    let Some(bed) = Bed::new() else { return };
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
     let (one, two) = (volume("one", mounted()), volume("two", mounted()));
     for volume in [&one, &two] {
-        let made = bed.volumes.create(wanted(&volume.handle, 32)).await;
+        let made = fixture.volumes.create(wanted(&volume.handle, 32)).await;
         assert_eq!(made.expect("made").bytes, 32 * MIB);
     }
-    let (first, second) = (bed.give(&one, "a").await, bed.give(&two, "b").await);
+    let (first, second) = (fixture.give(&one, "a").await, fixture.give(&two, "b").await);
     let empty = std::fs::read_dir(&first.path).expect("read").count();
     assert_eq!(empty, 0, "databases want an empty directory");
     let full = write(&first.path.join("file"), 64).expect_err("larger than its claim");
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-    write(&second.path.join("file"), 16).expect("the neighbour has its own room");
-    let usage = bed.volumes.usage("one", &first).await.expect("told");
+    write(&second.path.join("file"), 16).expect("the neighbour has its own capacity");
+    let usage = fixture.volumes.usage("one", &first).await.expect("success");
     let bytes = usage.bytes.expect("bytes");
     // The kernel keeps a few blocks for its own books.
     assert!(bytes.available < MIB as i64, "{bytes:?}");
-    assert_eq!(usage.trouble, Some(String::new()));
-    bed.volumes.delete("one").await.expect_err("still in use");
+    assert_eq!(usage.condition_message, Some(String::new()));
+    fixture
+        .volumes
+        .delete("one")
+        .await
+        .expect_err("still in use");
     for (volume, target) in [(&one, &first), (&two, &second)] {
-        bed.take(volume, target).await;
-        bed.volumes.delete(&volume.handle).await.expect("deleted");
-        bed.volumes.delete(&volume.handle).await.expect("again");
+        fixture.take(volume, target).await;
+        fixture
+            .volumes
+            .delete(&volume.handle)
+            .await
+            .expect("deleted");
+        fixture.volumes.delete(&volume.handle).await.expect("again");
     }
-    bed.is_clean();
+    fixture.is_clean();
 }
 
 #[tokio::test]
 async fn a_volume_grows_in_use_or_with_its_next_pod() {
-    let Some(bed) = Bed::new() else { return };
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
     for (name, mib) in [("ext4", 32), ("xfs", 320)] {
         if find_program(&format!("mkfs.{name}")).is_none() {
             skip::because(skip::missing_tool(format!("mkfs.{name}")));
             continue;
         }
         let volume = volume(name, mounted());
-        let asked = Wanted {
+        let asked = VolumeRequest {
             fs_type: name.into(),
             ..wanted(name, mib)
         };
-        bed.volumes.create(asked).await.expect("made");
-        let target = bed.give(&volume, "a").await;
+        fixture.volumes.create(asked).await.expect("made");
+        let target = fixture.give(&volume, "a").await;
         std::fs::write(target.path.join("kept"), name).expect("written");
-        let grown = bed.volumes.0.expand(name, 2 * mib * MIB).expect("grown");
+        let grown = fixture
+            .volumes
+            .0
+            .expand(name, 2 * mib * MIB)
+            .expect("grown");
         assert_eq!(grown.bytes, 2 * mib * MIB);
         let total = |target: &Target| {
-            let usage = crate::volumes::usage::filled(&target.path).expect("told");
+            let usage = crate::volumes::usage::fs_usage(&target.path).expect("success");
             usage.bytes.expect("bytes").total as u64 / MIB
         };
         assert!(name == "ext4" || grown.ready, "xfs grows everywhere");
         assert_eq!(total(&target) > mib * 3 / 2, grown.ready);
-        bed.take(&volume, &target).await;
-        let target = bed.give(&volume, "b").await;
+        fixture.take(&volume, &target).await;
+        let target = fixture.give(&volume, "b").await;
         assert!(total(&target) > mib * 3 / 2, "{name}");
         assert_eq!(
             std::fs::read(target.path.join("kept")).expect("read"),
             name.as_bytes()
         );
-        bed.take(&volume, &target).await;
-        bed.volumes.delete(name).await.expect("deleted");
+        fixture.take(&volume, &target).await;
+        fixture.volumes.delete(name).await.expect("deleted");
     }
-    bed.is_clean();
+    fixture.is_clean();
 }
 
-/// An agent that starts anew finds volumes in use, and what its predecessor did not end.
+/// An agent that restarts finds volumes in use, and what its predecessor did not end.
 #[tokio::test]
 async fn a_new_agent_takes_over() {
-    let Some(mut bed) = Bed::new() else { return };
+    let Some(mut fixture) = Fixture::new() else {
+        return;
+    };
     let (used, idle) = (volume("used", mounted()), volume("idle", mounted()));
     for volume in [&used, &idle] {
-        let made = bed.volumes.create(wanted(&volume.handle, 32)).await;
+        let made = fixture.volumes.create(wanted(&volume.handle, 32)).await;
         made.expect("made");
     }
-    let target = bed.give(&used, "a").await;
-    let image = bed.image("idle");
+    let target = fixture.give(&used, "a").await;
+    let image = fixture.image("idle");
     // Its predecessor went down between these two.
     loop_device::attach(&image).expect("attached");
-    bed.volumes = open(bed.directory.path());
-    bed.is_freed("idle").await;
+    fixture.volumes = open(fixture.directory.path());
+    fixture.is_freed("idle").await;
     std::fs::write(target.path.join("file"), "x").expect("the pod notices nothing");
-    let again = bed.give(&used, "a").await;
+    let again = fixture.give(&used, "a").await;
     assert_eq!(again, target);
-    let all = mounts::below(&bed.root()).expect("read");
+    let all = mounts::below(&fixture.root()).expect("read");
     assert_eq!(all.len(), 2, "nothing is mounted twice: {all:?}");
-    bed.take(&used, &target).await;
+    fixture.take(&used, &target).await;
     for volume in [&used, &idle] {
-        bed.volumes.delete(&volume.handle).await.expect("deleted");
+        fixture
+            .volumes
+            .delete(&volume.handle)
+            .await
+            .expect("deleted");
     }
-    bed.is_clean();
+    fixture.is_clean();
 }
 
 #[tokio::test]
 async fn a_raw_device_is_the_volumes_own() {
-    let Some(bed) = Bed::new() else { return };
-    let block = volume("raw", Form::Block);
-    let asked = Wanted {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let block = volume("raw", AccessType::Block);
+    let asked = VolumeRequest {
         block: true,
         ..wanted("raw", 16)
     };
-    let made = bed.volumes.create(asked).await.expect("made");
+    let made = fixture.volumes.create(asked).await.expect("made");
     assert_eq!(made.fs_type, None);
-    let staging = bed.place("staging-raw");
-    let refused = bed.volumes.stage(&volume("raw", mounted()), &staging).await;
+    let staging = fixture.location("staging-raw");
+    let refused = fixture
+        .volumes
+        .stage(&volume("raw", mounted()), &staging)
+        .await;
     let refused = refused.expect_err("it has no file system");
     assert_eq!(
         refused.message(),
         "volume raw is a raw device: its volumeMode must be Block"
     );
-    let target = bed.give(&block, "a").await;
+    let target = fixture.give(&block, "a").await;
     let device = File::options()
         .write(true)
         .open(&target.path)
@@ -298,41 +326,52 @@ async fn a_raw_device_is_the_volumes_own() {
         .expect("flushed")
         .sync_all()
         .expect("synced");
-    let refused = bed.volumes.delete("raw").await;
+    let refused = fixture.volumes.delete("raw").await;
     refused.expect_err("a pod has it, though it is not open now");
-    bed.volumes.expand("raw", 32 * MIB).await.expect("grown");
-    bed.take(&block, &target).await;
-    let image = std::fs::read(bed.image("raw")).expect("read");
+    fixture
+        .volumes
+        .expand("raw", 32 * MIB)
+        .await
+        .expect("grown");
+    fixture.take(&block, &target).await;
+    let image = std::fs::read(fixture.image("raw")).expect("read");
     assert_eq!((image[0], image.len() as u64), (9, 32 * MIB));
-    bed.volumes.delete("raw").await.expect("deleted");
-    bed.is_clean();
+    fixture.volumes.delete("raw").await.expect("deleted");
+    fixture.is_clean();
 }
 
 /// A pod would take an empty one in its place for the volume.
 #[tokio::test]
-async fn an_image_that_is_lost_is_not_made_anew() {
-    let Some(bed) = Bed::new() else { return };
-    let asked = Wanted {
+async fn an_image_that_is_lost_is_not_recreated() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let asked = VolumeRequest {
         block: true,
         ..wanted("raw", 16)
     };
-    bed.volumes.create(asked).await.expect("made");
-    let image = bed.image("raw");
+    fixture.volumes.create(asked).await.expect("made");
+    let image = fixture.image("raw");
     std::fs::remove_file(&image).expect("removed");
-    let (block, staging) = (volume("raw", Form::Block), bed.place("staging-raw"));
-    let staged = bed.volumes.stage(&block, &staging).await;
+    let (block, staging) = (
+        volume("raw", AccessType::Block),
+        fixture.location("staging-raw"),
+    );
+    let staged = fixture.volumes.stage(&block, &staging).await;
     staged.expect_err("its data are gone");
-    let grown = bed.volumes.expand("raw", 32 * MIB).await;
+    let grown = fixture.volumes.expand("raw", 32 * MIB).await;
     grown.expect_err("its data are gone");
     assert!(!image.exists());
-    bed.volumes.delete("raw").await.expect("deleted");
-    bed.is_clean();
+    fixture.volumes.delete("raw").await.expect("deleted");
+    fixture.is_clean();
 }
 
 #[tokio::test]
 async fn what_the_node_cannot_spare_is_refused_and_leaves_nothing() {
-    let Some(bed) = Bed::new() else { return };
-    let refused = bed.volumes.create(wanted("much", 1 << 40)).await;
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let refused = fixture.volumes.create(wanted("much", 1 << 40)).await;
     let refused = refused.expect_err("an exbibyte");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(
@@ -340,12 +379,16 @@ async fn what_the_node_cannot_spare_is_refused_and_leaves_nothing() {
             .message()
             .starts_with("not enough free storage on this node: 1073741824Gi")
     );
-    bed.is_clean();
-    bed.volumes.create(wanted("v", 32)).await.expect("made");
-    let refused = bed.volumes.expand("v", MIB << 40).await;
+    fixture.is_clean();
+    fixture.volumes.create(wanted("v", 32)).await.expect("made");
+    let refused = fixture.volumes.expand("v", MIB << 40).await;
     assert_eq!(refused.expect_err("much").code(), Code::ResourceExhausted);
-    let same = bed.volumes.create(wanted("v", 32)).await.expect("there");
+    let same = fixture
+        .volumes
+        .create(wanted("v", 32))
+        .await
+        .expect("there");
     assert_eq!(same.bytes, 32 * MIB);
-    bed.volumes.delete("v").await.expect("deleted");
-    bed.is_clean();
+    fixture.volumes.delete("v").await.expect("deleted");
+    fixture.is_clean();
 }

@@ -18,7 +18,7 @@ impl DiskWithQuotas {
         let paths = [&image, &point].map(|path| path.to_str().expect("text"));
         let quotas = ["-O", "quota,project", "-E", "quotatype=prjquota"];
         let run = |program: &str, arguments: &[&str]| {
-            let ended = crate::volumes::program::run(program, arguments);
+            let ended = crate::volumes::exec::run(program, arguments);
             ended.map_err(|status| status.message().to_string())
         };
         run(
@@ -60,36 +60,36 @@ async fn a_quota_holds_a_directory_to_its_size() {
         Ok(disk) => disk,
         Err(why) => return skip::because(why),
     };
-    let bed = Bed::on(&disk.point);
-    for path in [&disk.directory.path().to_path_buf(), &bed.root()] {
+    let fixture = Fixture::on(&disk.point);
+    for path in [&disk.directory.path().to_path_buf(), &fixture.root()] {
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(path, open).expect("open to all");
     }
     let volume = volume("v", mounted());
-    bed.volumes.create(wanted("v", 16)).await.expect("made");
-    let promised = bed.volumes.0.disk().expect("read").free;
-    let target = bed.give(&volume, "a").await;
+    fixture.volumes.create(wanted("v", 16)).await.expect("made");
+    let promised = fixture.volumes.0.disk().expect("read").free;
+    let target = fixture.give(&volume, "a").await;
     assert!(write_as_user(&target.path.join("one"), 8));
     assert!(
         !write_as_user(&target.path.join("two"), 32),
         "16 MiB are all"
     );
-    let left = bed.volumes.0.disk().expect("read").free;
+    let left = fixture.volumes.0.disk().expect("read").free;
     assert!(
         promised.abs_diff(left) < 2 * MIB,
         "the space was promised before"
     );
-    let grown = bed.volumes.expand("v", 64 * MIB).await.expect("grown");
+    let grown = fixture.volumes.expand("v", 64 * MIB).await.expect("grown");
     assert!(grown.ready && write_as_user(&target.path.join("two"), 32));
-    bed.volumes.delete("v").await.expect_err("still in use");
-    bed.take(&volume, &target).await;
+    fixture.volumes.delete("v").await.expect_err("still in use");
+    fixture.take(&volume, &target).await;
     let next = wanted("next", 16);
-    bed.volumes.create(next).await.expect("made");
-    let projects = bed.volumes.0.folders.all();
+    fixture.volumes.create(next).await.expect("made");
+    let projects = fixture.volumes.0.folders.all();
     let projects: Vec<_> = projects.iter().map(|(_, one)| one.project).collect();
     assert!(projects[0].is_some() && projects[0] != projects[1]);
     for handle in ["v", "next"] {
-        bed.volumes.delete(handle).await.expect("deleted");
+        fixture.volumes.delete(handle).await.expect("deleted");
     }
-    bed.is_clean();
+    fixture.is_clean();
 }

@@ -1,0 +1,11 @@
+//! The I/O that the node agent and the node's network both need: HTTP listeners, processes, the host's programs, and the backoff of
+//! watches. It must not know pods, Services or the container runtime.
+
+mod backoff;
+pub mod connections;
+mod process;
+mod program;
+
+pub use backoff::WatchBackoff;
+pub use process::{Process, async_fd, processes, same_file};
+pub use program::{find_program, program_path, truncate};

@@ -1,0 +1,98 @@
+//! Processes that need not be children of the agent: containerd, its shims and the cluster DNS outlive it. Their exit is seen on a pidfd.
+
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::io::unix::AsyncFd;
+use tokio::net::UnixStream;
+
+/// How long a process may take to end after SIGTERM before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A living process whose end can be awaited.
+#[derive(Debug)]
+pub struct Process {
+    pid: Pid,
+    pidfd: AsyncFd<OwnedFd>,
+}
+
+impl Process {
+    pub fn of(pid: Pid) -> std::io::Result<Process> {
+        // It is only polled, so it needs no `PIDFD_NONBLOCK`, which Linux before 5.10 refuses.
+        let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
+        Ok(Process {
+            pid,
+            pidfd: async_fd(pidfd)?,
+        })
+    }
+
+    /// The process that listens on a socket, if it accepts a connection.
+    pub async fn attached(socket: &Path) -> Option<Process> {
+        let stream = UnixStream::connect(socket).await.ok()?;
+        let pid = Pid::from_raw(stream.peer_cred().ok()?.pid()?)?;
+        Process::of(pid).ok()
+    }
+
+    /// The process id.
+    pub fn pid(&self) -> i32 {
+        self.pid.as_raw_nonzero().get()
+    }
+
+    /// Whether a signal has stopped it.
+    pub fn is_stopped(&self) -> bool {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()));
+        let stat = stat.unwrap_or_default();
+        let state = stat.rsplit_once(") ");
+        state.is_some_and(|(_, rest)| rest.starts_with('T'))
+    }
+
+    /// Waits until the process has ended.
+    pub async fn ended(&self) {
+        // A pidfd is readable once its process has ended; an error can only mean the same.
+        let _ = self.pidfd.readable().await;
+    }
+
+    /// One that has ended needs none.
+    pub fn signal(&self, signal: Signal) {
+        let _ = pidfd_send_signal(self.pidfd.get_ref(), signal);
+    }
+
+    /// Asks the process to end, and kills it when it takes too long.
+    pub async fn terminate(&self) {
+        self.signal(Signal::TERM);
+        self.signal(Signal::CONT);
+        if tokio::time::timeout(STOP_TIMEOUT, self.ended())
+            .await
+            .is_err()
+        {
+            self.signal(Signal::KILL);
+            self.ended().await;
+        }
+    }
+}
+
+/// Every process, with its directory in `/proc`.
+pub fn processes() -> impl Iterator<Item = (Pid, PathBuf)> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        Some((pid, entry.path()))
+    })
+}
+
+/// Whether two paths name one inode.
+pub fn same_file(a: &Path, b: &Path) -> bool {
+    let identity = |path| rustix::fs::stat(path).map(|file| (file.st_dev, file.st_ino));
+    identity(a).is_ok_and(|a| Ok(a) == identity(b))
+}
+
+/// Makes a descriptor awaitable.
+#[expect(
+    deprecated,
+    reason = "its successor is unsafe; an owned descriptor stays open, which is all that it asks for"
+)]
+pub fn async_fd(fd: OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
+    AsyncFd::new(fd)
+}

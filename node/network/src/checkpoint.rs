@@ -1,0 +1,93 @@
+//! What the agent last heard from the API about Services and nodes, on disk for a start while no master responds.
+//!
+//! A checkpoint may be stale or missing, as after a full disk: it restores what is gone, and never overrules what is there.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// The shortest time between two writes.
+const MIN_INTERVAL: Duration = Duration::from_secs(5);
+/// A large checkpoint is written less often, so that a busy cluster does not wear out the disks of its nodes.
+const BYTES_PER_SECOND: u64 = 50_000;
+
+/// A JSON file in `DATA_DIR/agent/network`.
+#[derive(Debug, Clone)]
+pub(crate) struct Checkpoint(PathBuf);
+
+impl Checkpoint {
+    pub(crate) fn new(agent_dir: &Path, name: &str) -> Checkpoint {
+        Checkpoint(agent_dir.join("network").join(name))
+    }
+
+    /// None if it is missing or unreadable.
+    pub(crate) fn load<T: DeserializeOwned>(&self) -> Option<T> {
+        let parsed = serde_json::from_slice(&std::fs::read(&self.0).ok()?);
+        let path = self.0.display();
+        let parsed = parsed.inspect_err(
+            |error| tracing::warn!(%path, %error, "ignoring an unreadable network checkpoint"),
+        );
+        parsed.ok()
+    }
+
+    /// Gives its size in bytes.
+    pub(crate) fn save(&self, value: &impl Serialize) -> std::io::Result<u64> {
+        let bytes = serde_json::to_vec(value)?;
+        atomic_file::write_private(&self.0, &bytes)?;
+        Ok(bytes.len() as u64)
+    }
+
+    /// Saves what `current` gives whenever that has changed, and a last time at `stop`. It gives none while nothing is known.
+    pub(crate) async fn keep_saved<T>(
+        &self,
+        stop: &CancellationToken,
+        current: impl Fn() -> Option<T>,
+    ) where
+        T: Serialize + PartialEq + Send + 'static,
+    {
+        let (mut saved, mut interval, mut failing) = (None, MIN_INTERVAL, false);
+        while !stop.is_cancelled() {
+            stop.run_until_cancelled(sleep(interval)).await;
+            interval = MIN_INTERVAL;
+            let Some(value) = current().filter(|value| saved.as_ref() != Some(value)) else {
+                continue;
+            };
+            let file = self.clone();
+            let written = tokio::task::spawn_blocking(move || (file.save(&value), value)).await;
+            match written {
+                Ok((Ok(bytes), value)) => {
+                    (saved, failing) = (Some(value), false);
+                    interval = interval.max(Duration::from_secs(bytes / BYTES_PER_SECOND));
+                }
+                Ok((Err(error), _)) if !failing => {
+                    tracing::warn!(%error, "failed to write the network checkpoint");
+                    failing = true;
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_value_is_saved_at_the_stop_and_damage_is_ignored() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, stop) = (
+            Checkpoint::new(dir.path(), "a.json"),
+            CancellationToken::new(),
+        );
+        assert_eq!(file.load::<u8>(), None);
+        tokio::join!(biased; file.keep_saved(&stop, || Some(7_u8)), async { stop.cancel() });
+        assert_eq!(file.load(), Some(7_u8));
+        std::fs::write(&file.0, "[7,").expect("damaged");
+        assert_eq!(file.load::<u8>(), None);
+    }
+}

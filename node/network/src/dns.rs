@@ -1,0 +1,88 @@
+//! The cluster DNS of a node: a small process that outlives the agent, and the agent's side of it (`docs/adr/0066-cluster-dns-process.md`).
+//!
+//! Records follow the Kubernetes DNS specification, version 1.1.0. Queries about other names go to the resolvers
+//! of the host. It must not know pods' containers or the proxy's rules.
+
+mod cache;
+mod daemon;
+mod feed;
+mod forward;
+mod names;
+mod probe;
+mod process;
+mod records;
+mod response;
+mod server;
+mod socket;
+mod supervisor;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+pub use daemon::serve_cluster_dns;
+pub use forward::host_resolv_conf;
+use hickory_proto::rr::Name;
+pub use process::halt;
+pub(crate) use supervisor::Supervisor;
+
+/// The subcommand with which the agent starts its own binary as the cluster DNS, with the flags `--agent-dir`, `--cluster-domain` and
+/// `--log-level`. A binary that runs an agent must lead it to [`serve_cluster_dns`].
+pub const COMMAND: &str = "cluster-dns";
+
+/// Where the cluster DNS listens and what it answers for.
+#[derive(Debug, Clone)]
+pub(crate) struct DnsConfig {
+    /// The cluster DNS address and port 53.
+    pub(crate) listen: SocketAddr,
+    /// The cluster's domain, without a final dot.
+    pub(crate) cluster_domain: String,
+    /// `DATA_DIR/agent`, by which the process is known as this agent's.
+    pub(crate) agent_dir: PathBuf,
+}
+
+/// Why the cluster DNS cannot answer.
+#[derive(Debug, thiserror::Error)]
+pub enum DnsError {
+    /// No port of the address can be bound.
+    #[error("cluster DNS cannot listen on {address} ({protocol}): {source}")]
+    Listen {
+        /// The address asked for.
+        address: SocketAddr,
+        /// `UDP` or `TCP`.
+        protocol: &'static str,
+        /// The I/O error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The cluster domain is not a domain name.
+    #[error("cluster domain {0:?} is not a domain name")]
+    Domain(String),
+    /// Its sockets are none, as when somebody runs the subcommand by hand.
+    #[error("cluster DNS cannot use the sockets that the node agent gives it")]
+    Start(#[source] std::io::Error),
+}
+
+fn zone(cluster_domain: &str) -> Result<Name, DnsError> {
+    let zone = Name::from_ascii(cluster_domain);
+    let mut zone = zone.map_err(|_| DnsError::Domain(cluster_domain.to_owned()))?;
+    zone.set_fqdn(true);
+    Ok(zone)
+}
+
+/// Serves these Services in this process, for tests: their binary has no [`COMMAND`].
+#[cfg(any(test, feature = "testbed"))]
+pub async fn serve_here(
+    address: std::net::IpAddr,
+    services: std::sync::Arc<crate::services::ServiceCache>,
+    stop: tokio_util::sync::CancellationToken,
+) -> Result<(), DnsError> {
+    let server = server::Server::new("cluster.local", address, "/dev/null".into())?;
+    let snapshot = services.state().snapshot();
+    for change in snapshot.changes_since(&Default::default()) {
+        server.update(feed::Update::Change(change));
+    }
+    server.update(feed::Update::Serve { known: true });
+    let sockets = socket::Sockets::bind(SocketAddr::new(address, 53))?;
+    let served = std::sync::Arc::new(server).serve(sockets, &stop).await;
+    served.map_err(DnsError::Start)
+}

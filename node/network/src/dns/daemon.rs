@@ -1,0 +1,109 @@
+//! The DNS process itself: it serves the sockets that it was started with, from the records that an agent sends, and goes on when
+//! that agent ends.
+//!
+//! It opens no file of the agent's and has no credentials. It must not know the API.
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::feed::{READY, Update};
+use super::server::Server;
+use super::socket::Sockets;
+use super::{DnsError, host_resolv_conf, probe};
+
+/// The user and group `nobody`.
+const NOBODY: u32 = 65_534;
+/// How often a process without an agent looks whether the node still has its address.
+const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
+
+/// Runs the cluster DNS until SIGTERM, as the agent starts it: standard input is the UDP socket, standard output the TCP listener,
+/// and standard error the connection to the agent.
+///
+/// # Errors
+/// It was started in another way, or the domain is no domain name.
+pub fn serve_cluster_dns(cluster_domain: &str) -> Result<(), DnsError> {
+    let _ = nix::sys::prctl::set_name(c"xebec-dns");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .map_err(DnsError::Start)?
+        .block_on(serve(cluster_domain))
+}
+
+async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
+    let (sockets, agent) = standard_streams().map_err(DnsError::Start)?;
+    let address = sockets.udp.local_addr().map_err(DnsError::Start)?;
+    let server = Arc::new(Server::new(
+        cluster_domain,
+        address.ip(),
+        host_resolv_conf(),
+    )?);
+    if let Err(error) = drop_privileges() {
+        tracing::warn!(%error, "failed to drop privileges; the cluster DNS runs as root");
+    }
+    let mut terminate = signal(SignalKind::terminate()).map_err(DnsError::Start)?;
+    let (from_agent, mut to_agent) = agent.into_split();
+    let mut lines = BufReader::new(from_agent).lines();
+    // An agent that is killed may leave half a line.
+    let mut next = async || serde_json::from_str(&lines.next_line().await.ok()??).ok();
+    loop {
+        let Some(update) = next().await else {
+            return Ok(());
+        };
+        let is_last = matches!(update, Update::Serve { .. });
+        server.update(update);
+        if is_last {
+            break;
+        }
+    }
+    let _ = to_agent.write_all(format!("{READY}\n").as_bytes()).await;
+    let stop = CancellationToken::new();
+    let follow = async {
+        while let Some(update) = next().await {
+            server.update(update);
+        }
+        // Version 0.2 does not know this process: its `xebec halt` only removes the address.
+        while probe::connect(address).is_ok() {
+            tokio::time::sleep(ORPHAN_PERIOD).await;
+        }
+    };
+    let until_the_end = async {
+        tokio::select! {
+            () = follow => {}
+            _ = terminate.recv() => {}
+        }
+        stop.cancel();
+        Ok(())
+    };
+    let served = tokio::try_join!(server.clone().serve(sockets, &stop), until_the_end);
+    served.map(drop).map_err(DnsError::Start)
+}
+
+fn standard_streams() -> std::io::Result<(Sockets, UnixStream)> {
+    let sockets = Sockets {
+        udp: std::io::stdin().as_fd().try_clone_to_owned()?.into(),
+        tcp: std::io::stdout().as_fd().try_clone_to_owned()?.into(),
+    };
+    sockets.ports()?;
+    let agent = std::io::stderr().as_fd().try_clone_to_owned()?;
+    let agent = std::os::unix::net::UnixStream::from(agent);
+    // For the log too: a line is dropped before a query waits for it.
+    agent.set_nonblocking(true)?;
+    Ok((sockets, UnixStream::from_std(agent)?))
+}
+
+/// It parses what any pod sends.
+fn drop_privileges() -> nix::Result<()> {
+    nix::sys::prctl::set_no_new_privs()?;
+    setgroups(&[])?;
+    setgid(Gid::from_raw(NOBODY))?;
+    setuid(Uid::from_raw(NOBODY))
+}

@@ -1,0 +1,112 @@
+//! The two listening sockets. They may be bound before the node has their address.
+//!
+//! The address comes with the pod network, whose range the control plane assigns after the agent has started. It must
+//! not know what is served.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::sys::socket::{
+    self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, sockopt,
+};
+
+use super::DnsError;
+
+/// How many TCP connections may wait to be accepted.
+const BACKLOG: i32 = 256;
+
+/// The sockets of the cluster DNS; neither blocks.
+pub(super) struct Sockets {
+    pub(super) udp: UdpSocket,
+    pub(super) tcp: TcpListener,
+}
+
+impl Sockets {
+    /// Where another program has the port, they get others.
+    pub(super) fn bind(address: SocketAddr) -> Result<Sockets, DnsError> {
+        let failed = |protocol| {
+            move |source| DnsError::Listen {
+                address,
+                protocol,
+                source,
+            }
+        };
+        Ok(Sockets {
+            udp: or_elsewhere(address, udp).map_err(failed("UDP"))?,
+            tcp: or_elsewhere(address, tcp).map_err(failed("TCP"))?,
+        })
+    }
+
+    /// The ports for UDP and TCP.
+    pub(super) fn ports(&self) -> std::io::Result<(u16, u16)> {
+        Ok((self.udp.local_addr()?.port(), self.tcp.local_addr()?.port()))
+    }
+}
+
+/// Opens a socket at an address; at another port of it where a program has this one, perhaps for all addresses of the machine.
+fn or_elsewhere<T>(
+    address: SocketAddr,
+    open: fn(SocketAddr) -> std::io::Result<T>,
+) -> std::io::Result<T> {
+    match open(address) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            open(SocketAddr::new(address.ip(), 0))
+        }
+        other => other,
+    }
+}
+
+fn bound(address: SocketAddr, kind: SockType) -> std::io::Result<OwnedFd> {
+    let family = if address.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+    let fd = socket::socket(family, kind, flags, None)?;
+    socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
+    // Connections of a former run that still linger must not keep the port.
+    socket::setsockopt(&fd, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
+    socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
+    Ok(fd)
+}
+
+fn udp(address: SocketAddr) -> std::io::Result<UdpSocket> {
+    Ok(bound(address, SockType::Datagram)?.into())
+}
+
+fn tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let fd = bound(address, SockType::Stream)?;
+    socket::listen(&fd, Backlog::new(BACKLOG)?)?;
+    Ok(fd.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testbed::{Namespace, missing};
+
+    #[test]
+    fn a_port_that_is_taken_is_replaced() {
+        if let Some(why) = missing(&["ip"]) {
+            skip::because(why);
+            return;
+        }
+        Namespace::new().run(bind_beside_another_program);
+    }
+
+    fn bind_beside_another_program() {
+        let everywhere = std::net::UdpSocket::bind("0.0.0.0:0").expect("a port");
+        let taken = everywhere.local_addr().expect("its address").port();
+        let wanted = SocketAddr::from(([127, 0, 0, 1], taken));
+        let found = or_elsewhere(wanted, udp).expect("another port");
+        let found = found.local_addr().expect("its address");
+        assert!(
+            found.ip() == wanted.ip() && found.port() != taken,
+            "{found}"
+        );
+        drop(everywhere);
+        let found = or_elsewhere(wanted, udp).expect("the port");
+        assert_eq!(found.local_addr().expect("its address"), wanted);
+    }
+}

@@ -1,0 +1,199 @@
+//! Runs `iptables` and `iptables-restore`: the rules themselves come from whoever needs them.
+//!
+//! Where a host has two kinds of iptables, the one that is called `iptables` is the one that others use too.
+//!
+//! Upstream: `pkg/util/iptables`.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::process::{Output, Stdio};
+
+use node_io::find_program;
+use tokio::process::Command;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+
+use super::program::{complaint, feed};
+use super::table_watch::TableWatch;
+use crate::error::NetworkError;
+use crate::report::POLL_PERIOD;
+
+/// How long others may hold the lock of the tables, in seconds.
+const WAIT_FLAG: &str = "--wait=5";
+
+/// Whether iptables is installed.
+pub(crate) fn is_installed() -> bool {
+    find_program("iptables").is_some() && find_program("iptables-restore").is_some()
+}
+
+async fn run(
+    program: &'static str,
+    arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
+    input: &str,
+) -> Result<Output, NetworkError> {
+    let path = find_program(program).ok_or(NetworkError::NotInstalled {
+        program,
+        package: "iptables",
+    })?;
+    let refused = |error: std::io::Error| NetworkError::Iptables {
+        reason: format!("{program}: {error}"),
+    };
+    let mut command = Command::new(path);
+    command.args(arguments).stdout(Stdio::piped());
+    let (_, output) = feed(&mut command, input).await.map_err(refused)?;
+    Ok(output)
+}
+
+fn checked(output: Output) -> Result<String, NetworkError> {
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    Err(NetworkError::Iptables {
+        reason: complaint(&output),
+    })
+}
+
+/// Applies text as `iptables-restore` reads it; chains that are not in it stay.
+pub(crate) async fn restore(text: &str) -> Result<(), NetworkError> {
+    checked(run("iptables-restore", ["--noflush", WAIT_FLAG], text).await?).map(drop)
+}
+
+/// All chains and rules as text.
+pub(crate) async fn save() -> Result<String, NetworkError> {
+    checked(run("iptables-save", [""; 0], "").await?)
+}
+
+/// The chains and rules of one table as text.
+pub(crate) async fn save_table(table: &str) -> Result<String, NetworkError> {
+    checked(run("iptables-save", ["-t", table], "").await?)
+}
+
+/// Where a rule is put among those of others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RulePosition {
+    First,
+    Last,
+}
+
+async fn change(verb: &str, [table, chain, rule]: [&str; 3]) -> Result<Output, NetworkError> {
+    let rule = rule.split(' ');
+    run(
+        "iptables",
+        [WAIT_FLAG, "-t", table, verb, chain]
+            .into_iter()
+            .chain(rule),
+        "",
+    )
+    .await
+}
+
+/// Whether a chain of others has a rule, given as table, chain and rule.
+async fn has(rule: [&str; 3]) -> Result<bool, NetworkError> {
+    Ok(change("-C", rule).await?.status.success())
+}
+
+/// Says when rules should be compared again. iptables on nftables sends notifications; legacy iptables is polled.
+pub(crate) struct RuleWatch {
+    tables: TableWatch,
+    timer: Interval,
+    installed: bool,
+    /// Something has changed, and waits for the timer: with many Services a comparison is too dear for every change.
+    seen: bool,
+    due: bool,
+}
+
+impl RuleWatch {
+    pub(crate) fn new(tables: &'static [&'static str]) -> Result<RuleWatch, NetworkError> {
+        let mut timer = interval(POLL_PERIOD);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(RuleWatch {
+            tables: TableWatch::new(tables)?,
+            timer,
+            installed: is_installed(),
+            seen: false,
+            due: false,
+        })
+    }
+
+    /// Waits until [`Self::take`] is true. Cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        while !self.due {
+            tokio::select! {
+                () = self.tables.changed() => self.seen |= self.tables.take() > 0,
+                _ = self.timer.tick() => {
+                    let is_new = !self.installed && is_installed();
+                    self.installed |= is_new;
+                    let changed = std::mem::take(&mut self.seen) || is_new;
+                    self.due = self.installed && (changed || has_legacy_tables());
+                }
+            }
+        }
+    }
+
+    pub(crate) fn take(&mut self) -> bool {
+        std::mem::take(&mut self.due)
+    }
+}
+
+fn has_legacy_tables() -> bool {
+    std::fs::read("/proc/thread-self/net/ip_tables_names").is_ok_and(|names| !names.is_empty())
+}
+
+/// What `iptables-save` shows: the rules of each chain, by table and chain.
+#[derive(Debug, Default)]
+pub(crate) struct Saved<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a str>>);
+
+impl<'a> Saved<'a> {
+    pub(crate) fn parse(text: &'a str) -> Saved<'a> {
+        let (mut saved, mut table) = (Saved::default(), "");
+        for line in text.lines() {
+            if let Some(name) = line.strip_prefix('*') {
+                table = name;
+            } else if let Some((chain, rule)) =
+                line.strip_prefix("-A ").and_then(|l| l.split_once(' '))
+            {
+                saved.0.entry((table, chain)).or_default().push(rule);
+            }
+        }
+        saved
+    }
+
+    fn rules<'s>(&'s self, table: &'s str, chain: &'s str) -> &'s [&'s str] {
+        let chains: &BTreeMap<(&str, &str), Vec<&str>> = &self.0;
+        chains.get(&(table, chain)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a chain of others has a rule, given as table, chain and rule.
+    pub(crate) fn has(&self, [table, chain, rule]: [&str; 3]) -> bool {
+        let mut found = self.rules(table, chain).iter();
+        found.any(|found| found.replace('"', "") == rule)
+    }
+
+    /// Whether a chain consists of these rules. Their number and targets are compared: iptables rewords the rest.
+    pub(crate) fn matches(&self, table: &str, chain: &str, wanted: &[String]) -> bool {
+        fn target(rule: &str) -> Option<&str> {
+            rule.split(' ').skip_while(|word| *word != "-j").nth(1)
+        }
+        let found = self.rules(table, chain).iter().map(|rule| target(rule));
+        found.eq(wanted.iter().map(|rule| target(rule)))
+    }
+}
+
+/// Puts a rule into a chain of others, unless it is there.
+pub(crate) async fn ensure(rule: [&str; 3], position: RulePosition) -> Result<(), NetworkError> {
+    if has(rule).await? {
+        return Ok(());
+    }
+    let verb = match position {
+        RulePosition::First => "-I",
+        RulePosition::Last => "-A",
+    };
+    checked(change(verb, rule).await?).map(drop)
+}
+
+/// Removes a rule from a chain of others, if it is there.
+pub(crate) async fn remove(rule: [&str; 3]) -> Result<(), NetworkError> {
+    if has(rule).await? {
+        checked(change("-D", rule).await?)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,200 @@
+//! Reads devices, addresses and routes from the kernel into plain values, for pure code to compare.
+//!
+//! It must not know which of them are wanted.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures::TryStreamExt;
+use ipnet::Ipv4Net;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::link::{
+    InfoBridgePort, InfoPortData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol,
+};
+use rtnetlink::{Error, Handle, RouteMessageBuilder};
+
+use crate::error::NetworkError;
+
+/// A network device.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    pub(crate) up: bool,
+    pub(crate) carrier: bool,
+    pub(crate) mtu: u32,
+    pub(crate) mac: Vec<u8>,
+    /// The bridge that it is a port of.
+    pub(crate) bridge: Option<u32>,
+    pub(crate) hairpin: bool,
+}
+
+/// An IPv4 address, with the prefix length of its subnet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(crate) device: u32,
+    pub(crate) address: Ipv4Net,
+}
+
+/// An IPv4 route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Route {
+    pub(crate) to: Ipv4Net,
+    pub(crate) via: Option<Ipv4Addr>,
+    pub(crate) device: Option<u32>,
+    pub(crate) protocol: RouteProtocol,
+    pub(crate) metric: u32,
+}
+
+/// The network of this namespace at one moment.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Observed {
+    pub(crate) links: Vec<Link>,
+    pub(crate) addresses: Vec<Address>,
+    /// Those of the main table.
+    pub(crate) routes: Vec<Route>,
+}
+
+impl Observed {
+    pub(crate) async fn read(handle: &Handle) -> Result<Observed, NetworkError> {
+        let links = handle.link().get().execute().map_ok(Link::from);
+        let links = links.try_collect().await;
+        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        let routes = handle.route().get(all).execute();
+        let routes = routes.try_filter_map(|message| {
+            let is_main = message.header.table == RouteHeader::RT_TABLE_MAIN;
+            std::future::ready(Ok(route(&message).filter(|_| is_main)))
+        });
+        let routes = routes.try_collect().await;
+        Ok(Observed {
+            links: links.map_err(step("list the devices"))?,
+            addresses: addresses(handle).await?,
+            routes: routes.map_err(step("list the routes"))?,
+        })
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Link> {
+        self.links.iter().find(|link| link.name == name)
+    }
+
+    pub(crate) fn link(&self, index: u32) -> Option<&Link> {
+        self.links.iter().find(|link| link.index == index)
+    }
+
+    /// The device of the default route.
+    pub(crate) fn uplink(&self) -> Option<&Link> {
+        let defaults = self.routes.iter().filter(|r| r.to.prefix_len() == 0);
+        self.link(defaults.min_by_key(|route| route.metric)?.device?)
+    }
+}
+
+impl From<LinkMessage> for Link {
+    fn from(message: LinkMessage) -> Link {
+        let mut link = Link {
+            index: message.header.index,
+            up: message.header.flags.contains(LinkFlags::Up),
+            carrier: message.header.flags.contains(LinkFlags::LowerUp),
+            ..Link::default()
+        };
+        let has_hairpin = |info: &LinkInfo| {
+            matches!(info, LinkInfo::PortData(InfoPortData::BridgePort(port))
+                if port.contains(&InfoBridgePort::HairpinMode(true)))
+        };
+        for attribute in message.attributes {
+            match attribute {
+                LinkAttribute::IfName(name) => link.name = name,
+                LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+                LinkAttribute::Address(mac) => link.mac = mac,
+                LinkAttribute::Controller(index) => link.bridge = Some(index),
+                LinkAttribute::LinkInfo(infos) => link.hairpin = infos.iter().any(has_hairpin),
+                _ => {}
+            }
+        }
+        link
+    }
+}
+
+impl Address {
+    pub(crate) async fn add(self, handle: &Handle) -> Result<(), Error> {
+        let (ip, length) = (self.address.addr(), self.address.prefix_len());
+        let request = handle.address().add(self.device, ip.into(), length);
+        request.replace().execute().await
+    }
+
+    pub(crate) async fn remove(self, handle: &Handle) -> Result<(), Error> {
+        let (ip, length) = (self.address.addr(), self.address.prefix_len());
+        let mut request = handle.address().add(self.device, ip.into(), length);
+        let message = request.message_mut().clone();
+        handle.address().del(message).execute().await
+    }
+}
+
+pub(crate) async fn addresses(handle: &Handle) -> Result<Vec<Address>, NetworkError> {
+    let mut request = handle.address().get();
+    request.message_mut().header.family = AddressFamily::Inet;
+    let all = request.execute();
+    let all = all.try_filter_map(|message| std::future::ready(Ok(address(&message))));
+    all.try_collect().await.map_err(step("list the addresses"))
+}
+
+fn address(message: &AddressMessage) -> Option<Address> {
+    let mut attributes = message.attributes.iter();
+    let ip = attributes.find_map(|attribute| match attribute {
+        AddressAttribute::Local(IpAddr::V4(ip)) => Some(*ip),
+        _ => None,
+    })?;
+    Some(Address {
+        device: message.header.index,
+        address: Ipv4Net::new(ip, message.header.prefix_len).ok()?,
+    })
+}
+
+fn route(message: &RouteMessage) -> Option<Route> {
+    let (mut to, mut via, mut device, mut metric) = (Ipv4Addr::UNSPECIFIED, None, None, 0);
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => to = *address,
+            RouteAttribute::Gateway(RouteAddress::Inet(address)) => via = Some(*address),
+            RouteAttribute::Oif(index) => device = Some(*index),
+            RouteAttribute::Priority(priority) => metric = *priority,
+            _ => {}
+        }
+    }
+    Some(Route {
+        to: Ipv4Net::new(to, message.header.destination_prefix_length).ok()?,
+        via,
+        device,
+        protocol: message.header.protocol,
+        metric,
+    })
+}
+
+/// The route that the kernel would take to an address, as `ip route get`.
+pub(crate) async fn route_to(handle: &Handle, address: Ipv4Addr) -> Option<Route> {
+    let query = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32);
+    let found = handle.route().get(query.build()).execute().try_next().await;
+    route(&found.ok()??)
+}
+
+/// Names a step for the error.
+pub(crate) fn step(action: impl Into<String>) -> impl FnOnce(Error) -> NetworkError {
+    let action = action.into();
+    move |source| NetworkError::Netlink { action, source }
+}
+
+pub(crate) fn socket_error(source: std::io::Error) -> NetworkError {
+    NetworkError::File {
+        action: "cannot open",
+        path: "netlink socket".into(),
+        source,
+    }
+}
+
+pub(crate) fn connect() -> Result<Handle, NetworkError> {
+    let (connection, handle, _) = rtnetlink::new_connection().map_err(socket_error)?;
+    tokio::spawn(connection);
+    Ok(handle)
+}

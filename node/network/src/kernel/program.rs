@@ -1,0 +1,45 @@
+//! Hands rules as text to a program of the host.
+//!
+//! It must not know what the rules mean.
+
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use node_io::truncate;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+/// How much of a complaint is passed on, in bytes: some programs quote all that they were given.
+const MAX_REASON_BYTES: usize = 600;
+/// A program that takes longer is killed. All rules of a large cluster may take a minute.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Runs a command with `input`. Says whether it took all of that, and how it ended.
+pub(super) async fn feed(
+    command: &mut Command,
+    input: &str,
+) -> std::io::Result<(std::io::Result<()>, Output)> {
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut stdin = child.stdin.take().expect("its input was asked for");
+    // It may complain before it has read everything: both ends must be served at once.
+    let write = async {
+        let written = stdin.write_all(input.as_bytes()).await;
+        drop(stdin);
+        written
+    };
+    let both = async { tokio::join!(write, child.wait_with_output()) };
+    let (written, output) = tokio::time::timeout(EXEC_TIMEOUT, both).await?;
+    Ok((written, output?))
+}
+
+/// What a program complained of, in one line.
+pub(super) fn complaint(output: &Output) -> String {
+    let text = String::from_utf8_lossy(&output.stderr);
+    let mut reason = text.trim().replace('\n', " ");
+    truncate(&mut reason, MAX_REASON_BYTES);
+    reason
+}

@@ -1,0 +1,147 @@
+//! Counts the nftables transactions that change some tables, from the kernel's notifications.
+//!
+//! Whoever counts more than it has made knows that somebody else changed its table, be it by `nft flush ruleset` or by one
+//! element. It must not know what the tables hold.
+
+use rtnetlink::sys::{Socket, SocketAddr};
+
+use super::conntrack::{NETLINK_NETFILTER, NLM_F_REQUEST, find, message, messages};
+use super::notifications::{Notifications, Received};
+use crate::error::NetworkError;
+
+/// The multicast group of changes to nftables.
+const NFNLGRP_NFTABLES: u32 = 7;
+/// Subsystem 10 (nftables): the end of a transaction with its generation id, and the request for that id.
+const NFT_MSG_NEWGEN: u16 = 0x0a0f;
+const NFT_MSG_GETGEN: u16 = 0x0a10;
+/// Holds the id in a message about a generation, and the table's name in every other.
+const FIRST_ATTRIBUTE: u16 = 1;
+
+/// Watches the tables of some names, in all families.
+pub(crate) struct TableWatch {
+    notifications: Notifications,
+    tables: &'static [&'static str],
+    /// The generation id up to which transactions are counted.
+    generation: Option<u32>,
+    /// Whether the transaction that is being read changes one of the tables.
+    touching: bool,
+    count: u32,
+}
+
+impl TableWatch {
+    pub(crate) fn new(tables: &'static [&'static str]) -> Result<TableWatch, NetworkError> {
+        Ok(TableWatch {
+            notifications: Notifications::open(NETLINK_NETFILTER, &[NFNLGRP_NFTABLES])?,
+            tables,
+            generation: current_generation(),
+            touching: false,
+            count: 0,
+        })
+    }
+
+    /// Waits until [`Self::take`] has something. Cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        while self.count == 0 {
+            let received = self.notifications.next().await;
+            self.read(received);
+        }
+    }
+
+    /// How many transactions have changed the tables since the last call. One whose notifications were lost counts.
+    pub(crate) fn take(&mut self) -> u32 {
+        if let Some(received) = self.notifications.waiting() {
+            self.read(received);
+        }
+        std::mem::take(&mut self.count)
+    }
+
+    /// Reads `first` and all that waits behind it.
+    fn read(&mut self, first: Received) {
+        let (mut next, mut lost) = (Some(first), false);
+        while let Some(received) = next {
+            lost |= received.is_none();
+            for (kind, payload) in messages(received.as_deref().unwrap_or_default()) {
+                match generation_in((kind, payload)) {
+                    Some(generation) => self.commit(generation),
+                    None => self.touching |= self.is_named_in(payload),
+                }
+            }
+            next = self.notifications.waiting();
+        }
+        if lost {
+            self.touching = true;
+            match current_generation() {
+                Some(generation) => self.commit(generation),
+                None => self.count = u32::MAX,
+            }
+        }
+    }
+
+    fn is_named_in(&self, payload: &[u8]) -> bool {
+        let name = first_attribute(payload).and_then(|name| name.strip_suffix(b"\0"));
+        let mut tables = self.tables.iter();
+        tables.any(|table| name == Some(table.as_bytes()))
+    }
+
+    fn commit(&mut self, generation: u32) {
+        let touching = std::mem::take(&mut self.touching);
+        let known = self.generation;
+        let new = known.map_or(1, |known| generation.wrapping_sub(known).cast_signed());
+        if new > 0 {
+            let counted = new.cast_unsigned() - 1 + u32::from(touching);
+            self.count = self.count.saturating_add(counted);
+            self.generation = Some(generation);
+        }
+    }
+}
+
+fn first_attribute(payload: &[u8]) -> Option<&[u8]> {
+    find(payload.get(4..)?, FIRST_ATTRIBUTE)
+}
+
+fn generation_in((kind, payload): (u16, &[u8])) -> Option<u32> {
+    let id = first_attribute(payload).filter(|_| kind == NFT_MSG_NEWGEN)?;
+    Some(u32::from_be_bytes(*id.first_chunk()?))
+}
+
+/// The ruleset's generation id, which each transaction raises by one.
+fn current_generation() -> Option<u32> {
+    let socket = Socket::new(NETLINK_NETFILTER).ok()?;
+    socket.set_non_blocking(true).ok()?;
+    let request = message(NFT_MSG_GETGEN, NLM_F_REQUEST, &[]);
+    // The kernel responds before the call returns.
+    socket.send_to(&request, &SocketAddr::new(0, 0), 0).ok()?;
+    let (bytes, _) = socket.recv_from_full().ok()?;
+    messages(&bytes).find_map(generation_in)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kernel::nft;
+    use crate::testbed::{Namespace, missing};
+
+    #[test]
+    fn transactions_are_counted_also_when_notifications_are_lost() {
+        if let Some(reason) = missing(&["nft", "ip"]) {
+            skip::because(reason);
+            return;
+        }
+        Namespace::new().block_on(|| async {
+            let mut watch = TableWatch::new(&["ours"]).expect("netlink");
+            let nft = async |text: &str| nft::apply("test", text).await.expect(text);
+            nft("add table ip theirs\n").await;
+            assert_eq!(watch.take(), 0);
+            nft("add table ip ours\nadd chain ip ours a\nadd chain ip ours b\n").await;
+            nft("delete chain ip ours b\n").await;
+            assert_eq!(watch.take(), 2);
+            nft("add chain ip theirs a\n").await;
+            nft("add chain ip theirs b\n").await;
+            while watch.notifications.waiting().is_some() {}
+            watch.read(None);
+            assert_eq!(watch.take(), 2);
+            nft("add chain ip theirs c\n").await;
+            assert_eq!(watch.take(), 0);
+        });
+    }
+}

@@ -1,0 +1,73 @@
+//! The CNI configuration that containerd reads: loopback is containerd's own doing, the rest is written here.
+//!
+//! It must not know the kernel's state.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::bridge::Plan;
+use super::{BRIDGE, cni_conf_dir};
+use crate::error::NetworkError;
+
+/// Sorted first, in case other files are there.
+const FILE_NAME: &str = "10-xebec.conflist";
+/// The network's name: host-local keeps its leases under it.
+const NETWORK_NAME: &str = "xebec";
+
+/// The configuration as text. Host ports and masquerade are not CNI's business here: the node has its own rules.
+pub(super) fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> String {
+    let list = json!({
+        "cniVersion": "0.4.0",
+        "name": NETWORK_NAME,
+        "plugins": [{
+            "type": "bridge",
+            "bridge": BRIDGE,
+            "isGateway": true,
+            "forceAddress": true,
+            "hairpinMode": true,
+            "ipMasq": false,
+            "mtu": mtu,
+            "ipam": {
+                "type": "host-local",
+                "dataDir": agent_dir.join("cni"),
+                "ranges": [[{ "subnet": plan.pod_cidr.to_string(), "gateway": plan.gateway.to_string() }]],
+                "routes": [{ "dst": "0.0.0.0/0" }],
+            },
+        }],
+    });
+    format!("{list:#}\n")
+}
+
+/// Writes the file if it is not there already as it should be.
+pub(super) fn write(plan: &Plan, agent_dir: &Path, mtu: u32) -> Result<(), NetworkError> {
+    let dir = cni_conf_dir(agent_dir);
+    let path = dir.join(FILE_NAME);
+    let text = render(plan, agent_dir, mtu);
+    if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    // containerd reads the folder whenever it changes: it must never see half a file.
+    let written = atomic_file::private_folder(&dir);
+    let written = written.and_then(|()| atomic_file::write(&path, text, 0o644));
+    written.map_err(|error| NetworkError::File {
+        action: "cannot write",
+        path: error.path,
+        source: error.source,
+    })
+}
+
+/// The names of the devices that the runtime has recorded for sandboxes of this network, the host's ends among them.
+pub(super) fn recorded_devices(results: &Path) -> BTreeSet<String> {
+    let prefix = format!("{NETWORK_NAME}-");
+    let files = std::fs::read_dir(results).into_iter().flatten().flatten();
+    let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(&prefix));
+    let names = ours.filter_map(|file| {
+        let record: Value = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
+        let devices = record["result"]["interfaces"].as_array()?.iter();
+        let names = devices.filter_map(|device| device["name"].as_str().map(str::to_owned));
+        Some(names.collect::<Vec<_>>())
+    });
+    names.flatten().collect()
+}

@@ -1,0 +1,130 @@
+//! Which endpoints a service port leads to: a pure function of the Service, its slices and this node.
+//!
+//! Ready endpoints are used; when there are none, those that are shutting down but still serve (KEP-1669). Of the ready ones those
+//! are taken that are meant for this node, or for its zone, if all say for whom they are (KEP-3015). It must not know rules.
+//!
+//! Upstream: `pkg/proxy/topology.go`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddrV4};
+
+use crate::services::{Endpoint, ServiceInfo, ServicePort, ServiceState};
+
+/// The IPv4 endpoints of one service port.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct PortEndpoints {
+    /// On any node.
+    pub(super) cluster: Vec<SocketAddrV4>,
+    /// On this node.
+    pub(super) local: Vec<SocketAddrV4>,
+    /// All that still serve: whoever talks to one of them may go on.
+    pub(super) serving: BTreeSet<SocketAddrV4>,
+}
+
+/// Where the proxy runs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeTopology<'a> {
+    pub(super) node: &'a str,
+    /// Empty if the node is in none.
+    pub(super) zone: &'a str,
+}
+
+type Found<'a> = (SocketAddrV4, &'a Endpoint);
+
+/// Chooses the endpoints of a port. The same input gives the same order.
+pub(super) fn endpoints(
+    state: &ServiceState,
+    service: &ServiceInfo,
+    port: &ServicePort,
+    here: NodeTopology<'_>,
+) -> PortEndpoints {
+    let all = find(state, service, port);
+    let is_ready = |e: &Endpoint| e.ready || service.publish_not_ready;
+    let is_ending = |e: &Endpoint| e.serving && e.terminating;
+    let near = near(all.iter().map(|(_, e)| *e).filter(|e| is_ready(e)), here);
+    let pick = |accept: &dyn Fn(&Endpoint) -> bool| -> Vec<SocketAddrV4> {
+        let accepted = all.iter().filter(|(_, endpoint)| accept(endpoint));
+        accepted.map(|(address, _)| *address).collect()
+    };
+    let usable = |accept: &dyn Fn(&Endpoint) -> bool, ready: &dyn Fn(&Endpoint) -> bool| {
+        let ready = pick(&|e| accept(e) && is_ready(e) && ready(e));
+        match ready.is_empty() {
+            false => ready,
+            true => pick(&|e| accept(e) && is_ending(e)),
+        }
+    };
+    PortEndpoints {
+        cluster: usable(&|_| true, &|e| near.includes(e, here)),
+        local: usable(&|e| e.node.as_deref() == Some(here.node), &|_| true),
+        serving: pick(&|e| is_ready(e) || e.serving).into_iter().collect(),
+    }
+}
+
+/// The endpoints in all slices of the Service, each address once.
+fn find<'a>(state: &'a ServiceState, service: &ServiceInfo, port: &ServicePort) -> Vec<Found<'a>> {
+    let mut found: BTreeMap<SocketAddrV4, &Endpoint> = BTreeMap::new();
+    for slice in state.slices(&service.key()) {
+        let ports = slice.ports.iter();
+        for number in ports
+            .filter(|p| p.name == port.name && p.protocol == port.protocol)
+            .map(|p| p.port)
+        {
+            for endpoint in &slice.endpoints {
+                if let IpAddr::V4(ip) = endpoint.address {
+                    let known = found
+                        .entry(SocketAddrV4::new(ip, number))
+                        .or_insert(endpoint);
+                    // While a pod moves between slices both list it: the better news is the newer one.
+                    if endpoint.ready && !known.ready {
+                        *known = endpoint;
+                    }
+                }
+            }
+        }
+    }
+    found.into_iter().collect()
+}
+
+/// How near an endpoint must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Locality {
+    Node,
+    Zone,
+    Anywhere,
+}
+
+/// Advice counts only where every ready endpoint has it, and one is for us: else some would get all the traffic, or we none.
+fn near<'a>(ready: impl Iterator<Item = &'a Endpoint> + Clone, here: NodeTopology<'_>) -> Locality {
+    let hinted = |advice: fn(&Endpoint) -> &[String], own: &str| {
+        ready.clone().all(|e| !advice(e).is_empty())
+            && ready.clone().any(|e| advice(e).iter().any(|a| a == own))
+    };
+    if hinted(|e| &e.for_nodes, here.node) {
+        Locality::Node
+    } else if hinted(|e| &e.for_zones, here.zone) {
+        Locality::Zone
+    } else {
+        Locality::Anywhere
+    }
+}
+
+impl Locality {
+    fn includes(self, endpoint: &Endpoint, here: NodeTopology<'_>) -> bool {
+        match self {
+            Locality::Node => endpoint.for_nodes.iter().any(|n| n == here.node),
+            Locality::Zone => endpoint.for_zones.iter().any(|z| z == here.zone),
+            Locality::Anywhere => true,
+        }
+    }
+}
+
+/// How many ready endpoints of a Service are on this node, whatever their ports.
+pub(super) fn ready_here(state: &ServiceState, service: &ServiceInfo, node: &str) -> usize {
+    let key = service.key();
+    let all = state.slices(&key).flat_map(|slice| &slice.endpoints);
+    let ready = all.filter(|e| e.ready && e.node.as_deref() == Some(node));
+    ready.map(|e| e.address).collect::<BTreeSet<_>>().len()
+}
+
+#[cfg(test)]
+mod tests;

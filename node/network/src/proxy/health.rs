@@ -1,0 +1,168 @@
+//! How the proxy itself does, and the port where load balancers ask for it: kube-proxy's `/healthz` and `/livez`.
+//!
+//! Upstream: `pkg/proxy/healthcheck/proxy_health.go`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use jiff::Timestamp;
+use k8s_openapi::jiff;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::watch;
+
+use crate::local_node::LocalNode;
+
+/// How long a change may wait for the kernel before the proxy counts as unhealthy, as kube-proxy's.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether the rules are in sync with the cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Health(Arc<Mutex<Progress>>);
+
+#[derive(Debug)]
+struct Progress {
+    last_change: Timestamp,
+    /// Since when a change waits.
+    waiting: Option<Instant>,
+}
+
+impl Health {
+    pub(crate) fn new() -> Health {
+        Health(Arc::new(Mutex::new(Progress {
+            last_change: Timestamp::now(),
+            waiting: None,
+        })))
+    }
+
+    /// A sync is pending; repeated until it succeeds.
+    pub(super) fn changing(&self) {
+        self.0.lock().waiting.get_or_insert_with(Instant::now);
+    }
+
+    /// The kernel has all.
+    pub(super) fn changed(&self) {
+        let mut progress = self.0.lock();
+        progress.waiting = None;
+        progress.last_change = Timestamp::now();
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        let waiting = self.0.lock().waiting;
+        waiting.is_none_or(|since| since.elapsed() < SYNC_TIMEOUT)
+    }
+}
+
+/// The response, in kube-proxy's words.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct HealthResponse {
+    last_updated: String,
+    current_time: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_eligible: Option<bool>,
+    healthy: bool,
+    status: Families,
+}
+
+#[derive(Serialize)]
+struct Families {
+    #[serde(rename = "IPv4")]
+    ipv4: Family,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Family {
+    last_updated: String,
+    healthy: bool,
+}
+
+/// `node_eligible` is asked of `/healthz` only: a node that is about to go gets no new connections, but its proxy lives.
+fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
+    let (now, healthy) = (Timestamp::now(), health.is_healthy());
+    let last_updated = health.0.lock().last_change;
+    let good = healthy && node_eligible != Some(false);
+    let report = HealthResponse {
+        // Of a healthy proxy nothing waits: what it did last is up to date.
+        last_updated: if good { now } else { last_updated }.to_string(),
+        current_time: now.to_string(),
+        node_eligible,
+        healthy,
+        status: Families {
+            ipv4: Family {
+                last_updated: last_updated.to_string(),
+                healthy,
+            },
+        },
+    };
+    let code = match good {
+        true => StatusCode::OK,
+        false => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    (code, headers, Json(report)).into_response()
+}
+
+type HandlerState = (Health, watch::Receiver<LocalNode>);
+
+/// The routes of the proxy's health port.
+pub(crate) fn router(health: Health, node: watch::Receiver<LocalNode>) -> Router {
+    let healthz = |State((health, node)): State<HandlerState>| async move {
+        let eligible = node.borrow().eligible;
+        respond(&health, Some(eligible))
+    };
+    let livez = |State((health, _)): State<HandlerState>| async move { respond(&health, None) };
+    Router::new()
+        .route("/healthz", get(healthz))
+        .route("/livez", get(livez))
+        .with_state((health, node))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use http_body_util::BodyExt;
+    use serde_json::Value;
+    use tower::ServiceExt;
+
+    use super::*;
+
+    async fn ask(router: &Router, path: &str) -> (u16, Value) {
+        let request = http::Request::get(path).body(Body::empty());
+        let response = router.clone().oneshot(request.expect("a request")).await;
+        let response = response.expect("a response");
+        let code = response.status().as_u16();
+        let body = response.into_body().collect().await.expect("a body");
+        (
+            code,
+            serde_json::from_slice(&body.to_bytes()).expect("JSON"),
+        )
+    }
+
+    #[tokio::test]
+    async fn a_terminating_node_differs_from_a_stalled_proxy() {
+        let health = Health::new();
+        let (node, seen) = watch::channel(LocalNode::default());
+        let router = router(health.clone(), seen);
+        let (code, body) = ask(&router, "/healthz").await;
+        assert_eq!((code, &body["nodeEligible"]), (200, &true.into()), "{body}");
+        node.send_modify(|node| node.eligible = false);
+        assert_eq!(ask(&router, "/healthz").await.0, 503);
+        let (code, body) = ask(&router, "/livez").await;
+        assert_eq!((code, body.get("nodeEligible")), (200, None), "{body}");
+        health.0.lock().waiting = Instant::now().checked_sub(SYNC_TIMEOUT);
+        let (code, body) = ask(&router, "/livez").await;
+        assert_eq!(
+            (code, &body["status"]["IPv4"]["healthy"]),
+            (503, &false.into())
+        );
+        health.changed();
+        assert_eq!(ask(&router, "/livez").await.0, 200);
+    }
+}

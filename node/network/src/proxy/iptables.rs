@@ -1,0 +1,318 @@
+//! The plan as chains of iptables, with kube-proxy's names and structure: a pure function into [`Tables`].
+//!
+//! `nat` translates. What it cannot translate reaches `filter` with the address that the client wrote, and ends there. It must not
+//! know how rules reach the kernel.
+//!
+//! Upstream: `pkg/proxy/iptables`.
+
+mod names;
+pub(super) mod text;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+
+use super::plan::{Plan, PlannedPort, ipv4};
+use super::{HostPort, ProxyConfig};
+use names::Names;
+use text::{Chains, Tables};
+
+/// The bit of the packet mark that asks for masquerading.
+const MARK: &str = "0x4000/0x4000";
+/// Where packets to Services are translated, and where those end that were not.
+const SERVICES: &str = "KUBE-SERVICES";
+const NODE_PORTS: &str = "KUBE-NODEPORTS";
+const POSTROUTING: &str = "KUBE-POSTROUTING";
+const MARK_MASQUERADE: &str = "KUBE-MARK-MASQ";
+const REJECT: &str = "KUBE-REJECT";
+
+/// From the host's chains to ours: table, chain, rule.
+pub(super) const JUMPS: [[&str; 3]; 6] = [
+    [
+        "nat",
+        "PREROUTING",
+        "-m comment --comment xebec-services -j KUBE-SERVICES",
+    ],
+    [
+        "nat",
+        "OUTPUT",
+        "-m comment --comment xebec-services -j KUBE-SERVICES",
+    ],
+    [
+        "nat",
+        "POSTROUTING",
+        "-m comment --comment xebec-services -j KUBE-POSTROUTING",
+    ],
+    ["filter", "INPUT", NEW_CONNECTIONS],
+    ["filter", "FORWARD", NEW_CONNECTIONS],
+    ["filter", "OUTPUT", NEW_CONNECTIONS],
+];
+const NEW_CONNECTIONS: &str =
+    "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
+/// By which rules are known as ours, and not as those of a kube-proxy.
+pub(super) const MARKER_COMMENT: &str = "xebec-services";
+
+/// The rules of a plan. The same input gives the same text.
+pub(super) fn rules_of(plan: &Plan, config: &ProxyConfig) -> Tables {
+    let mut builder = Builder {
+        config,
+        tables: Tables::default(),
+    };
+    builder.begin();
+    for port in &plan.ports {
+        builder.port(port);
+    }
+    for port in &plan.host_ports {
+        builder.host_port(port);
+    }
+    builder.end();
+    builder.tables
+}
+
+struct Builder<'a> {
+    config: &'a ProxyConfig,
+    tables: Tables,
+}
+
+/// The packets to a port, at an address or on this node. `about` is for people.
+fn to(about: &str, address: Option<IpAddr>, protocol: &str, port: u16) -> String {
+    let at = address.map_or_else(String::new, |address| format!("-d {address} "));
+    format!("{at}-p {protocol} -m {protocol} --dport {port} -m comment --comment {about}")
+}
+
+/// The same of a Service.
+fn to_service(planned: &PlannedPort, address: Ipv4Addr) -> String {
+    let about = Names::new(&planned.service, &planned.port).readable;
+    let protocol = planned.port.protocol.lowercase();
+    to(&about, Some(address.into()), protocol, planned.port.port)
+}
+
+/// The same of a NodePort.
+fn to_node_port(planned: &PlannedPort) -> String {
+    let about = Names::new(&planned.service, &planned.port).readable;
+    let protocol = planned.port.protocol.lowercase();
+    to(&about, None, protocol, planned.port.node_port)
+}
+
+impl Builder<'_> {
+    fn nat(&mut self, chain: &str, rule: String) {
+        add(&mut self.tables.nat, chain, rule);
+    }
+
+    fn filter(&mut self, chain: &str, rule: String) {
+        add(&mut self.tables.filter, chain, rule);
+    }
+
+    /// What comes before all Services.
+    fn begin(&mut self) {
+        let (cluster, services) = (self.config.cluster_cidr, self.config.service_cidr);
+        // From outside to a cluster IP: the response must come back through this node.
+        let outside = format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}");
+        self.nat(SERVICES, outside);
+        self.tables.nat.entry(NODE_PORTS.into()).or_default();
+        self.nat(MARK_MASQUERADE, "-j MARK --or-mark 0x4000".into());
+        self.nat(POSTROUTING, format!("-m mark ! --mark {MARK} -j RETURN"));
+        // Else the packet around this one, on its way to another node, would be masqueraded as well.
+        self.nat(POSTROUTING, "-j MARK --xor-mark 0x4000".into());
+        self.nat(POSTROUTING, "-j MASQUERADE --random-fully".into());
+        // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.
+        self.filter(REJECT, "-p tcp -j REJECT --reject-with tcp-reset".into());
+        self.filter(
+            REJECT,
+            "-j REJECT --reject-with icmp-port-unreachable".into(),
+        );
+    }
+
+    /// What comes after all Services.
+    fn end(&mut self) {
+        let (dns, services) = (self.config.cluster_dns, self.config.service_cidr);
+        // The cluster DNS has an address of this node, and ports of its own.
+        let node = format!("! -d {dns} -m addrtype --dst-type LOCAL -j {NODE_PORTS}");
+        self.nat(SERVICES, node);
+        self.filter(SERVICES, format!("-d {dns} -j RETURN"));
+        self.filter(SERVICES, format!("-d {services} -j {REJECT}"));
+    }
+
+    fn port(&mut self, planned: &PlannedPort) {
+        let (service, endpoints) = (&planned.service, &planned.endpoints);
+        if planned.is_unavailable() {
+            let all = [
+                &service.cluster_ips,
+                &service.external_ips,
+                &service.load_balancer_ips,
+            ];
+            all.into_iter()
+                .for_each(|ips| self.stop(planned, ips, REJECT));
+            self.stop_node_port(planned, REJECT);
+            return;
+        }
+        let names = Names::new(service, &planned.port);
+        let cluster = names.chain("SVC");
+        self.balance(&names, &cluster, planned, &endpoints.cluster);
+        let mut local = None;
+        if planned.uses_local() && !endpoints.local.is_empty() {
+            let chain = names.chain("SVL");
+            self.balance(&names, &chain, planned, &endpoints.local);
+            local = Some(chain);
+        }
+        match (service.internal_local, &local) {
+            (false, _) => self.dispatch(planned, &service.cluster_ips, &cluster),
+            (true, Some(local)) => self.dispatch(planned, &service.cluster_ips, local),
+            (true, None) => self.stop(planned, &service.cluster_ips, "DROP"),
+        }
+        if planned.has_external() {
+            self.external(&names, planned, &cluster, local.as_deref());
+        }
+    }
+
+    /// Leads packets at these addresses to a chain.
+    fn dispatch(&mut self, planned: &PlannedPort, addresses: &[IpAddr], chain: &str) {
+        for ip in ipv4(addresses) {
+            let packets = to_service(planned, ip);
+            self.nat(SERVICES, format!("{packets} -j {chain}"));
+        }
+    }
+
+    /// Ends packets at these addresses that were not translated.
+    fn stop(&mut self, planned: &PlannedPort, addresses: &[IpAddr], how: &str) {
+        for ip in ipv4(addresses) {
+            let packets = to_service(planned, ip);
+            self.filter(SERVICES, format!("{packets} -j {how}"));
+        }
+    }
+
+    fn stop_node_port(&mut self, planned: &PlannedPort, how: &str) {
+        if planned.port.node_port != 0 {
+            let packets = to_node_port(planned);
+            let rule = format!("-m addrtype --dst-type LOCAL {packets} -j {how}");
+            self.filter(SERVICES, rule);
+        }
+    }
+
+    /// The path of traffic to NodePorts, external addresses and load balancer addresses.
+    fn external(
+        &mut self,
+        names: &Names,
+        planned: &PlannedPort,
+        cluster: &str,
+        local: Option<&str>,
+    ) {
+        let service = &planned.service;
+        let entry = names.chain("EXT");
+        if service.external_local {
+            // Pods and this node itself are no outsiders: they may use every endpoint.
+            let pods = self.config.cluster_cidr;
+            self.nat(&entry, format!("-s {pods} -j {cluster}"));
+            self.nat(
+                &entry,
+                format!("-m addrtype --src-type LOCAL -j {MARK_MASQUERADE}"),
+            );
+            self.nat(&entry, format!("-m addrtype --src-type LOCAL -j {cluster}"));
+            match local {
+                Some(local) => self.nat(&entry, format!("-j {local}")),
+                None => {
+                    self.stop(planned, &service.external_ips, "DROP");
+                    self.stop(planned, &service.load_balancer_ips, "DROP");
+                    self.stop_node_port(planned, "DROP");
+                }
+            }
+        } else {
+            self.nat(&entry, format!("-j {MARK_MASQUERADE}"));
+            self.nat(&entry, format!("-j {cluster}"));
+        }
+        self.dispatch(planned, &service.external_ips, &entry);
+        let ranges = planned.source_ranges();
+        if ranges.is_empty() {
+            self.dispatch(planned, &service.load_balancer_ips, &entry);
+        } else if !service.load_balancer_ips.is_empty() {
+            let guard = names.chain("FW");
+            for range in ranges {
+                self.nat(&guard, format!("-s {range} -j {entry}"));
+            }
+            self.dispatch(planned, &service.load_balancer_ips, &guard);
+            if local.is_some() || !service.external_local {
+                self.stop(planned, &service.load_balancer_ips, "DROP");
+            }
+        }
+        if planned.port.node_port != 0 {
+            let packets = to_node_port(planned);
+            self.nat(NODE_PORTS, format!("{packets} -j {entry}"));
+        }
+    }
+
+    /// Spreads new connections over endpoints; clients with an affinity first go where they were.
+    fn balance(
+        &mut self,
+        names: &Names,
+        chain: &str,
+        planned: &PlannedPort,
+        endpoints: &[SocketAddrV4],
+    ) {
+        let affinity = planned.service.affinity;
+        let targets = endpoints
+            .iter()
+            .map(|address| (names.endpoint(*address), address));
+        let targets: Vec<_> = targets.collect();
+        if let Some(affinity) = affinity {
+            let seconds = affinity.timeout_seconds;
+            for (target, _) in &targets {
+                let known =
+                    format!("-m recent --name {target} --rcheck --seconds {seconds} --reap");
+                self.nat(chain, format!("{known} -j {target}"));
+            }
+        }
+        for (i, (target, address)) in targets.iter().enumerate() {
+            let rule = match targets.len() - i {
+                1 => format!("-j {target}"),
+                left => format!(
+                    "-m statistic --mode random --probability {} -j {target}",
+                    part(left)
+                ),
+            };
+            self.nat(chain, rule);
+            // The cluster's chain and the local one share it.
+            self.tables.nat.remove(target);
+            let remember = affinity.map(|_| format!("-m recent --name {target} --set "));
+            let protocol = planned.port.protocol.lowercase();
+            self.translate(target, protocol, **address, &remember.unwrap_or_default());
+        }
+    }
+
+    /// Gives packets an endpoint. One that reaches itself must see another client.
+    fn translate(&mut self, chain: &str, protocol: &str, to: SocketAddrV4, also: &str) {
+        self.nat(chain, format!("-s {} -j {MARK_MASQUERADE}", to.ip()));
+        let rule = format!("-p {protocol} -m {protocol} {also}-j DNAT --to-destination {to}");
+        self.nat(chain, rule);
+    }
+
+    fn host_port(&mut self, port: &HostPort) {
+        let IpAddr::V4(pod) = port.pod_ip else {
+            return;
+        };
+        let protocol = port.protocol.lowercase();
+        let (at, entry) = match port.host_ip {
+            Some(IpAddr::V6(ip)) if !ip.is_unspecified() => return,
+            Some(ip) if !ip.is_unspecified() => (Some(ip), SERVICES),
+            _ => (None, NODE_PORTS),
+        };
+        let pod = SocketAddrV4::new(pod, port.container_port);
+        let chain = names::host_port(port);
+        let packets = to("hostPort", at, protocol, port.host_port);
+        self.nat(entry, format!("{packets} -j {chain}"));
+        // A client on the host's loopback network: its address means nothing elsewhere.
+        self.tables.nat.remove(&chain);
+        self.nat(&chain, format!("-s 127.0.0.0/8 -j {MARK_MASQUERADE}"));
+        self.translate(&chain, protocol, pod, "");
+    }
+}
+
+fn add(chains: &mut Chains, chain: &str, rule: String) {
+    chains.entry(chain.to_owned()).or_default().push(rule);
+}
+
+/// The chance of the first of so many that are left.
+fn part(left: usize) -> String {
+    let left = u32::try_from(left).unwrap_or(u32::MAX);
+    format!("{:.10}", 1.0 / f64::from(left))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! How chains are called: as kube-proxy calls them, by a hash, since the kernel takes 28 characters and no more.
+
+use std::net::SocketAddrV4;
+
+use sha2::{Digest, Sha256};
+
+use crate::proxy::HostPort;
+use crate::services::{ServiceInfo, ServicePort};
+
+/// The alphabet of RFC 4648.
+const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+
+/// The names of a service port's chains.
+pub(super) struct Names {
+    /// `NAMESPACE/NAME:PORT`, for people.
+    pub(super) readable: String,
+    protocol: &'static str,
+}
+
+impl Names {
+    pub(super) fn new(service: &ServiceInfo, port: &ServicePort) -> Names {
+        let colon = if port.name.is_empty() { "" } else { ":" };
+        let (namespace, name) = (&service.namespace, &service.name);
+        Names {
+            readable: format!("{namespace}/{name}{colon}{}", port.name),
+            protocol: port.protocol.lowercase(),
+        }
+    }
+
+    /// `SVC` is for all endpoints, `SVL` for local ones, `EXT` for traffic from outside, `FW` for that of a load balancer.
+    pub(super) fn chain(&self, kind: &str) -> String {
+        format!(
+            "KUBE-{kind}-{}",
+            hash(&format!("{}{}", self.readable, self.protocol))
+        )
+    }
+
+    pub(super) fn endpoint(&self, address: SocketAddrV4) -> String {
+        format!(
+            "KUBE-SEP-{}",
+            hash(&format!("{}{}{address}", self.readable, self.protocol))
+        )
+    }
+}
+
+/// The chain of a host port.
+pub(super) fn host_port(port: &HostPort) -> String {
+    format!("KUBE-HP-{}", hash(&format!("{port:?}")))
+}
+
+/// 16 characters for 10 bytes of a hash.
+fn hash(text: &str) -> String {
+    let digest = Sha256::digest(text);
+    let bits = digest.iter().take(10);
+    let bits = bits.fold(0u128, |bits, byte| (bits << 8) | u128::from(*byte));
+    let letter = |i: u32| char::from(BASE32[((bits >> (75 - 5 * i)) & 31) as usize]);
+    (0..16).map(letter).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::hash;
+
+    /// Chains of a real kube-proxy, as its own tests have them.
+    #[test]
+    fn names_are_those_of_kube_proxy() {
+        assert_eq!(hash("ns1/svc1:p80tcp"), "XPGD46QRK7WJZT7O");
+        assert_eq!(hash("ns1/svc1:p80tcp10.180.0.1:80"), "SXIVWICOYRO3J4NJ");
+    }
+}

@@ -1,0 +1,144 @@
+//! Chains of iptables as data, and the text for `iptables-restore` that leads from some chains to others.
+//!
+//! Only chains that differ are written. Each table changes at once: no packet finds a half of it. It must not know what the rules mean.
+
+use std::collections::BTreeMap;
+
+/// Chains by name, each with its rules.
+pub(in crate::proxy) type Chains = BTreeMap<String, Vec<String>>;
+
+/// The chains of the proxy in both tables.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::proxy) struct Tables {
+    pub(in crate::proxy) nat: Chains,
+    pub(in crate::proxy) filter: Chains,
+}
+
+/// Chains that are there as long as the proxy is, in both tables or in one.
+const BASE_CHAINS: [(&str, &str); 6] = [
+    ("nat", "KUBE-SERVICES"),
+    ("nat", "KUBE-NODEPORTS"),
+    ("nat", "KUBE-POSTROUTING"),
+    ("nat", "KUBE-MARK-MASQ"),
+    ("filter", "KUBE-SERVICES"),
+    ("filter", "KUBE-REJECT"),
+];
+/// Those that come and go with Services begin so.
+const SERVICE_CHAIN_PREFIXES: [&str; 6] = [
+    "KUBE-SVC-",
+    "KUBE-SVL-",
+    "KUBE-EXT-",
+    "KUBE-FW-",
+    "KUBE-SEP-",
+    "KUBE-HP-",
+];
+
+impl Tables {
+    /// What `iptables-save` shows of a former run: chains with rules that are not known, and so are rewritten or removed.
+    pub(in crate::proxy) fn left_behind(saved: &str) -> Tables {
+        let mut tables = Tables::default();
+        let mut table = "";
+        for line in saved.lines() {
+            match line.split_at_checked(1) {
+                Some(("*", name)) => table = name,
+                Some((":", chain)) => {
+                    let name = chain.split(' ').next().unwrap_or_default();
+                    let chains = match table {
+                        "nat" => &mut tables.nat,
+                        "filter" => &mut tables.filter,
+                        _ => continue,
+                    };
+                    if BASE_CHAINS.contains(&(table, name))
+                        || SERVICE_CHAIN_PREFIXES
+                            .iter()
+                            .any(|prefix| name.starts_with(prefix))
+                    {
+                        chains.insert(name.to_owned(), vec!["unknown".to_owned()]);
+                    }
+                }
+                _ => {}
+            }
+        }
+        tables
+    }
+
+    /// What `iptables-restore --noflush` needs to lead from `old` to this; nothing when they are equal.
+    pub(in crate::proxy) fn since(&self, old: &Tables) -> String {
+        // Translation first: what it no longer catches is refused by the address of Services, whatever the other table says.
+        table("nat", &old.nat, &self.nat) + &table("filter", &old.filter, &self.filter)
+    }
+}
+
+fn table(name: &str, old: &Chains, new: &Chains) -> String {
+    let changed = || {
+        new.iter()
+            .filter(|(name, rules)| old.get(*name) != Some(*rules))
+    };
+    let gone = || old.keys().filter(|name| !new.contains_key(*name));
+    if changed().next().is_none() && gone().next().is_none() {
+        return String::new();
+    }
+    let mut lines = vec![format!("*{name}")];
+    // To declare a chain empties it.
+    let declared = changed().map(|(name, _)| name).chain(gone());
+    lines.extend(declared.map(|name| format!(":{name} - [0:0]")));
+    for (name, rules) in changed() {
+        lines.extend(rules.iter().map(|rule| format!("-A {name} {rule}")));
+    }
+    lines.extend(gone().map(|name| format!("-X {name}")));
+    lines.push("COMMIT\n".to_owned());
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    fn tables(chains: &[(&str, &[&str])]) -> Tables {
+        let owned = |rules: &[&str]| rules.iter().map(ToString::to_string).collect();
+        let nat = chains
+            .iter()
+            .map(|(name, rules)| (name.to_string(), owned(rules)));
+        Tables {
+            nat: nat.collect(),
+            filter: Chains::default(),
+        }
+    }
+
+    #[test]
+    fn only_chains_that_differ_are_written() {
+        let old = tables(&[("A", &["-j B"]), ("B", &["-j C"]), ("C", &[])]);
+        let new = tables(&[("A", &["-j D"]), ("C", &[]), ("D", &["-j C", "-j RETURN"])]);
+        assert_eq!(old.since(&old), "");
+        expect![[r#"
+            *nat
+            :A - [0:0]
+            :D - [0:0]
+            :B - [0:0]
+            -A A -j D
+            -A D -j C
+            -A D -j RETURN
+            -X B
+            COMMIT
+        "#]]
+        .assert_eq(&new.since(&old));
+    }
+
+    #[test]
+    fn what_a_former_run_left_is_replaced() {
+        let saved = "# Generated\n*nat\n:PREROUTING ACCEPT [0:0]\n:KUBE-SVC-A - [0:0]\n:KUBE-SVC-B - [0:0]\n:DOCKER - [0:0]\n\
+                     -A PREROUTING -j KUBE-SERVICES\nCOMMIT\n*mangle\n:KUBE-SVC-C - [0:0]\nCOMMIT\n";
+        let new = tables(&[("KUBE-SVC-A", &["-j RETURN"])]);
+        expect![[r#"
+            *nat
+            :KUBE-SVC-A - [0:0]
+            :KUBE-SVC-B - [0:0]
+            -A KUBE-SVC-A -j RETURN
+            -X KUBE-SVC-B
+            COMMIT
+        "#]]
+        .assert_eq(&new.since(&Tables::left_behind(saved)));
+    }
+}

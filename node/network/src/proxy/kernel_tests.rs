@@ -1,0 +1,540 @@
+//! The whole path of a packet in a real kernel: a node, its pods and an outsider, each in a network namespace. Both kinds of firewall
+//! pass the same tests.
+
+mod undone;
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::apply::Kernel;
+use super::plan::Plan;
+use super::{HostPort, ProxyConfig};
+use crate::pod_network::{self, NetworkConfig};
+use crate::proxy::ProxyMode;
+use crate::services::{Protocol, ServiceInfo, ServiceState, SliceInfo};
+use crate::testbed::{Namespace, missing};
+
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node with three pods on its bridge and a neighbour outside.
+struct Testbed {
+    mode: ProxyMode,
+    network: NetworkConfig,
+    node: Arc<Namespace>,
+    pods: Vec<Namespace>,
+    outside: Namespace,
+    kernel: Arc<parking_lot::Mutex<Option<Kernel>>>,
+    _dir: tempfile::TempDir,
+}
+
+fn config(mode: ProxyMode) -> ProxyConfig {
+    ProxyConfig {
+        mode,
+        node_name: "a".into(),
+        cluster_cidr: "10.42.0.0/16".parse().expect("network"),
+        service_cidr: "10.43.0.0/16".parse().expect("network"),
+        cluster_dns: "10.43.0.10".parse().expect("address"),
+    }
+}
+
+impl Testbed {
+    fn new(mode: ProxyMode, bridge_netfilter: bool) -> Testbed {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let node = Arc::new(Namespace::new());
+        let outside = Namespace::new();
+        node.plug("uplink", &outside);
+        node.ip("addr add 192.0.2.2/24 dev uplink");
+        outside.ip("addr add 192.0.2.1/24 dev eth0");
+        outside.ip("route add 10.43.0.0/16 via 192.0.2.2");
+        let network = NetworkConfig {
+            agent_dir: dir.path().to_owned(),
+            pod_cidr: "10.42.0.0/24".parse().expect("network"),
+            cluster_cidr: config(mode).cluster_cidr,
+            service_cidr: config(mode).service_cidr,
+            cluster_dns: config(mode).cluster_dns,
+            cni_results: dir.path().to_owned(),
+        };
+        // Twice: it may be repeated.
+        for network in [network.clone(), network.clone()] {
+            node.block_on(|| async move { pod_network::configure(&network).await })
+                .expect("network");
+        }
+        node.run(move || {
+            let setting = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+            if std::path::Path::new(setting).exists() {
+                std::fs::write(setting, if bridge_netfilter { "1" } else { "0" }).expect("setting");
+            }
+        });
+        let pods = (0..3).map(|i| pod(&node, i)).collect();
+        Testbed {
+            mode,
+            network,
+            node,
+            pods,
+            outside,
+            kernel: Arc::default(),
+            _dir: dir,
+        }
+    }
+
+    /// Applies the rules of a Service `10.43.0.5:80` (NodePort 30080) whose endpoints are these pods.
+    fn serve(&self, spec: serde_json::Value, pods: &[usize], host_ports: Vec<HostPort>) {
+        let state = services(&spec, pods);
+        let (kernel, config) = (self.kernel.clone(), config(self.mode));
+        self.node.block_on(move || async move {
+            let mut current = kernel.lock().take().unwrap_or_default();
+            let plan = Plan::new(&state, &config, "", &host_ports);
+            let applied = current.sync_rules(&plan, &config).await;
+            applied.expect("rules are accepted");
+            *kernel.lock() = Some(current);
+        });
+    }
+}
+
+/// The Service `10.43.0.5` with this spec, whose endpoints are these pods.
+fn services(spec: &serde_json::Value, pods: &[usize]) -> ServiceState {
+    let mut state = ServiceState::default();
+    let mut base = json!({"clusterIP": "10.43.0.5"});
+    base.as_object_mut()
+        .expect("object")
+        .extend(spec.as_object().expect("object").clone());
+    let protocol = base["ports"][0]["protocol"].clone();
+    let service = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": base});
+    let service = serde_json::from_value(service).expect("a Service");
+    state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
+    let endpoints: Vec<_> = pods
+        .iter()
+        .map(|i| json!({"addresses": [pod_ip(*i).to_string()], "nodeName": "a"}))
+        .collect();
+    let slice = json!({
+        "metadata": {"namespace": "ns", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "ports": [{"name": "", "port": 8080, "protocol": protocol}], "endpoints": endpoints,
+    });
+    let slice = serde_json::from_value(slice).expect("a slice");
+    state.apply_slice(SliceInfo::from_api(&slice).expect("complete"));
+    state
+}
+
+/// Runs a test with each kind of firewall that this machine has.
+fn each_mode(bridge_netfilter: bool, test: impl Fn(&Testbed)) {
+    for (mode, program) in [
+        (ProxyMode::Nftables, "nft"),
+        (ProxyMode::Iptables, "iptables"),
+    ] {
+        match missing(&["nft", "ip", program]) {
+            Some(reason) => skip::because(format!("{mode:?}: {reason}")),
+            None => test(&Testbed::new(mode, bridge_netfilter)),
+        }
+    }
+}
+
+fn pod_ip(index: usize) -> IpAddr {
+    format!("10.42.0.{}", index + 2).parse().expect("address")
+}
+
+/// A pod with a server on port 8080 (TCP and UDP) that says who it is and who asks.
+fn pod(node: &Namespace, index: usize) -> Namespace {
+    let pod = Namespace::new();
+    node.plug(&format!("veth{index}"), &pod);
+    node.ip(&format!("link set veth{index} master xebec0"));
+    // As the CNI plugin does: with bridge netfilter a pod that reaches itself never leaves the bridge.
+    node.ip(&format!(
+        "link set veth{index} type bridge_slave hairpin on"
+    ));
+    pod.ip(&format!("addr add {}/24 dev eth0", pod_ip(index)));
+    pod.ip("route add default via 10.42.0.1");
+    pod.run(move || {
+        let tcp = TcpListener::bind("0.0.0.0:8080").expect("listen");
+        std::thread::spawn(move || {
+            for mut stream in tcp.incoming().flatten() {
+                std::thread::spawn(move || {
+                    let client = stream.peer_addr().expect("peer").ip();
+                    let mut byte = [0];
+                    while stream.read_exact(&mut byte).is_ok() {
+                        let _ = stream.write_all(format!("{index} {client}\n").as_bytes());
+                    }
+                });
+            }
+        });
+        let udp = UdpSocket::bind("0.0.0.0:8080").expect("bind");
+        std::thread::spawn(move || {
+            let mut buffer = [0; 16];
+            while let Ok((_, client)) = udp.recv_from(&mut buffer) {
+                let _ = udp.send_to(format!("{index} {}\n", client.ip()).as_bytes(), client);
+            }
+        });
+    });
+    pod
+}
+
+fn connect(to: &str) -> std::io::Result<TcpStream> {
+    let address: SocketAddr = to.parse().expect("address");
+    let stream = TcpStream::connect_timeout(&address, IO_TIMEOUT)?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    Ok(stream)
+}
+
+/// One question over an open connection: which pod answers, and whom it sees.
+fn ask_over(stream: &mut TcpStream) -> std::io::Result<(usize, IpAddr)> {
+    stream.write_all(b"?")?;
+    let mut text = String::new();
+    let mut byte = [0];
+    while byte[0] != b'\n' {
+        stream.read_exact(&mut byte)?;
+        text.push(char::from(byte[0]));
+    }
+    let (pod, client) = text.trim().split_once(' ').expect("two words");
+    Ok((
+        pod.parse().expect("number"),
+        client.parse().expect("address"),
+    ))
+}
+
+/// One question over a new connection from a namespace.
+fn ask(from: &Namespace, to: &str) -> std::io::Result<(usize, IpAddr)> {
+    let to = to.to_owned();
+    from.run(move || ask_over(&mut connect(&to)?))
+}
+
+/// Which pods answer in many tries.
+fn answering(from: &Namespace, to: &str) -> Vec<usize> {
+    let mut pods: Vec<usize> = (0..40)
+        .map(|_| {
+            ask(from, to)
+                .unwrap_or_else(|error| panic!("{to}: {error}"))
+                .0
+        })
+        .collect();
+    pods.sort_unstable();
+    pods.dedup();
+    pods
+}
+
+fn web() -> serde_json::Value {
+    json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080}]})
+}
+
+#[test]
+fn cluster_ip_with_and_without_bridge_netfilter() {
+    for bridge_netfilter in [false, true] {
+        each_mode(bridge_netfilter, |testbed| {
+            testbed.serve(web(), &[0, 1, 2], Vec::new());
+            assert_eq!(
+                answering(&testbed.pods[0], "10.43.0.5:80"),
+                [0, 1, 2],
+                "from a pod, itself among the endpoints"
+            );
+            assert_eq!(
+                answering(&testbed.node, "10.43.0.5:80"),
+                [0, 1, 2],
+                "from the node"
+            );
+            assert_eq!(
+                answering(&testbed.outside, "10.43.0.5:80"),
+                [0, 1, 2],
+                "from outside"
+            );
+            assert_eq!(
+                ask(&testbed.pods[0], "10.42.0.3:8080").expect("a response"),
+                (1, pod_ip(0)),
+                "from pod to pod"
+            );
+            testbed.serve(web(), &[1], Vec::new());
+            let (_, client) = ask(&testbed.pods[0], "10.43.0.5:80").expect("a response");
+            assert_eq!(client, pod_ip(0), "a pod is seen with its own address");
+        });
+    }
+}
+
+/// New connections find an endpoint at every moment of a change: none falls between the old rules and the new.
+#[test]
+fn changing_endpoints_refuse_nobody() {
+    /// Each is a chance for a packet to be in the rules while they change.
+    const CHANGES: usize = 100;
+    each_mode(false, |testbed| {
+        testbed.serve(web(), &[0, 1, 2], Vec::new());
+        let done = Arc::new(AtomicBool::new(false));
+        let until = done.clone();
+        let client = move || {
+            let mut connections = 0;
+            while !until.load(Ordering::Relaxed) {
+                connect("10.43.0.5:80").map_err(|error| format!("{connections}: {error}"))?;
+                connections += 1;
+            }
+            Ok::<_, String>(connections)
+        };
+        let connections = std::thread::scope(|scope| {
+            let client = scope.spawn(|| testbed.outside.run(client));
+            for change in 0..CHANGES {
+                let pods: &[usize] = if change % 2 == 0 { &[0, 1] } else { &[0, 1, 2] };
+                testbed.serve(web(), pods, Vec::new());
+            }
+            done.store(true, Ordering::Relaxed);
+            client.join().expect("the client does not panic")
+        })
+        .expect("every connection is accepted");
+        assert!(connections > CHANGES, "{connections} connections");
+    });
+}
+
+#[test]
+fn node_ports_on_every_address() {
+    each_mode(false, |testbed| {
+        testbed.serve(web(), &[0, 1], Vec::new());
+        for address in ["192.0.2.2:30080", "127.0.0.1:30080", "10.42.0.1:30080"] {
+            assert_eq!(
+                answering(&testbed.node, address),
+                [0, 1],
+                "from the node to {address}"
+            );
+        }
+        assert_eq!(
+            answering(&testbed.pods[0], "192.0.2.2:30080"),
+            [0, 1],
+            "from a pod"
+        );
+        assert_eq!(
+            answering(&testbed.outside, "192.0.2.2:30080"),
+            [0, 1],
+            "from outside"
+        );
+        let local = json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [{"port": 80, "nodePort": 30080}]});
+        testbed.serve(local, &[0], Vec::new());
+        let (_, client) = ask(&testbed.outside, "192.0.2.2:30080").expect("a response");
+        assert_eq!(
+            client.to_string(),
+            "192.0.2.1",
+            "policy Local keeps the client's address"
+        );
+    });
+}
+
+#[test]
+fn services_without_endpoints_refuse_at_once() {
+    each_mode(false, |testbed| {
+        testbed.serve(web(), &[], Vec::new());
+        let started = Instant::now();
+        for (from, to) in [
+            (&testbed.pods[0], "10.43.0.5:80"),
+            (&testbed.pods[0], "10.43.9.9:80"),
+            (&testbed.outside, "192.0.2.2:30080"),
+            (&*testbed.node, "10.43.0.5:80"),
+            (&*testbed.node, "127.0.0.1:30080"),
+        ] {
+            let error = ask(from, to).expect_err("nobody is there");
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}: {error}");
+        }
+        assert!(started.elapsed() < IO_TIMEOUT);
+    });
+}
+
+#[test]
+fn clients_with_affinity_stay() {
+    each_mode(false, |testbed| {
+        let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});
+        testbed.serve(sticky.clone(), &[0, 1, 2], Vec::new());
+        let first = answering(&testbed.outside, "10.43.0.5:80");
+        assert_eq!(first.len(), 1);
+        let others: Vec<usize> = (0..3).filter(|pod| *pod != first[0]).collect();
+        testbed.serve(sticky.clone(), &others, Vec::new());
+        let second = answering(&testbed.outside, "10.43.0.5:80");
+        assert_eq!(second.len(), 1);
+        testbed.serve(sticky, &[0, 1, 2], Vec::new());
+        assert_eq!(
+            answering(&testbed.outside, "10.43.0.5:80"),
+            second,
+            "other endpoints that come change nothing"
+        );
+    });
+}
+
+#[test]
+fn connections_outlive_changes_of_other_endpoints() {
+    each_mode(false, |testbed| {
+        testbed.serve(web(), &[0], Vec::new());
+        let mut stream = testbed
+            .outside
+            .run(|| connect("192.0.2.2:30080").expect("connection"));
+        assert_eq!(ask_over(&mut stream).expect("a response").0, 0);
+        for endpoints in [&[0, 1, 2][..], &[1, 2], &[]] {
+            testbed.serve(web(), endpoints, Vec::new());
+            assert_eq!(
+                ask_over(&mut stream).expect("a response").0,
+                0,
+                "the connection goes on"
+            );
+        }
+    });
+}
+
+#[test]
+fn host_ports_lead_to_their_pod() {
+    each_mode(false, |testbed| {
+        let host_port = HostPort {
+            host_ip: None,
+            host_port: 8888,
+            protocol: Protocol::Tcp,
+            pod_ip: pod_ip(1),
+            container_port: 8080,
+        };
+        testbed.serve(web(), &[0], vec![host_port]);
+        assert_eq!(
+            ask(&testbed.outside, "192.0.2.2:8888")
+                .expect("a response")
+                .1
+                .to_string(),
+            "192.0.2.1"
+        );
+        assert_eq!(answering(&testbed.node, "127.0.0.1:8888"), [1]);
+        assert_eq!(
+            answering(&testbed.pods[1], "192.0.2.2:8888"),
+            [1],
+            "a pod reaches itself"
+        );
+        testbed.serve(web(), &[0], Vec::new());
+        let error = ask(&testbed.outside, "192.0.2.2:8888").expect_err("closed");
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+    });
+}
+
+/// A UDP socket in a namespace that always sends from one port.
+fn talker(from: &Namespace, to: &'static str) -> UdpSocket {
+    from.run(move || {
+        let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
+        socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+        socket.connect(to).expect("connect");
+        socket
+    })
+}
+
+/// Which pod answers, and whom it sees.
+fn talk(socket: &UdpSocket) -> String {
+    socket.send(b"?").expect("send");
+    let mut buffer = [0; 64];
+    let length = socket.recv(&mut buffer).expect("a response");
+    String::from_utf8_lossy(&buffer[..length]).into_owned()
+}
+
+fn udp_host_port(host_port: u16, pod: usize) -> HostPort {
+    HostPort {
+        host_ip: None,
+        host_port,
+        protocol: Protocol::Udp,
+        pod_ip: pod_ip(pod),
+        container_port: 8080,
+    }
+}
+
+#[test]
+fn udp_clients_follow_every_kind_of_frontend() {
+    each_mode(false, |testbed| {
+        let udp = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080, "protocol": "UDP"}]});
+        // Sent before anybody was there: these flows are tracked too.
+        let early = talker(&testbed.outside, "192.0.2.2:30080");
+        early.send(b"?").expect("send");
+        testbed.serve(udp.clone(), &[1], vec![udp_host_port(5140, 1)]);
+        let clients = [
+            early,
+            talker(&testbed.pods[0], "10.43.0.5:80"),
+            talker(&testbed.outside, "192.0.2.2:5140"),
+        ];
+        let answers = || {
+            clients
+                .each_ref()
+                .map(|client| talk(client)[..1].to_owned())
+        };
+        // What was refused before is reported to the socket once.
+        let _ = clients[0].take_error();
+        assert_eq!(answers(), ["1", "1", "1"]);
+        testbed.serve(udp, &[2], vec![udp_host_port(5140, 2)]);
+        assert_eq!(
+            answers(),
+            ["2", "2", "2"],
+            "the same client ports reach the new pod"
+        );
+    });
+}
+
+/// Pods with a DNS server of their own may have the node's port 53, but not the cluster's.
+#[test]
+fn host_ports_leave_the_cluster_dns_alone() {
+    each_mode(false, |testbed| {
+        let dns = testbed.node.run(|| {
+            let socket = UdpSocket::bind("10.43.0.10:53").expect("the node has the address");
+            socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+            socket
+        });
+        testbed.serve(web(), &[0], vec![udp_host_port(53, 1)]);
+        talker(&testbed.pods[0], "10.43.0.10:53")
+            .send(b"?")
+            .expect("send");
+        let mut buffer = [0; 16];
+        let (_, client) = dns.recv_from(&mut buffer).expect("the question arrives");
+        assert_eq!(client.ip(), pod_ip(0));
+        assert!(talk(&talker(&testbed.outside, "192.0.2.2:53")).starts_with("1 "));
+    });
+}
+
+/// As Docker and ufw leave it.
+#[test]
+fn a_firewall_that_drops_lets_pods_through() {
+    each_mode(false, |testbed| {
+        if missing(&["iptables"]).is_some() {
+            return;
+        }
+        testbed.serve(web(), &[1], Vec::new());
+        for chain in ["FORWARD", "INPUT"] {
+            let status = testbed.node.run(move || {
+                let program = node_io::find_program("iptables").expect("checked before");
+                std::process::Command::new(program)
+                    .args(["-P", chain, "DROP"])
+                    .status()
+            });
+            assert!(status.expect("iptables runs").success());
+        }
+        for (from, to) in [
+            (&testbed.pods[0], "10.42.0.3:8080"),
+            (&testbed.pods[0], "10.43.0.5:80"),
+            (&testbed.outside, "192.0.2.2:30080"),
+        ] {
+            assert_eq!(ask(from, to).expect(to).0, 1, "{to}");
+        }
+    });
+}
+
+#[test]
+fn one_mode_clears_away_the_other() {
+    each_mode(false, |testbed| {
+        testbed.serve(web(), &[0], Vec::new());
+        let other = match testbed.mode {
+            ProxyMode::Nftables => ProxyMode::Iptables,
+            ProxyMode::Iptables => ProxyMode::Nftables,
+        };
+        if missing(&["iptables"]).is_some() {
+            return;
+        }
+        let left = testbed.node.block_on(move || async move {
+            let config = config(other);
+            let plan = Plan::new(&ServiceState::default(), &config, "", &[]);
+            let applied = Kernel::default().sync_rules(&plan, &config).await;
+            applied.expect("rules are accepted");
+            let chains = crate::kernel::iptables::save()
+                .await
+                .expect("iptables-save");
+            let table =
+                crate::kernel::nft::has_rules(super::nftables::TABLE, "services", "vmap").await;
+            (
+                table,
+                chains.contains("KUBE-"),
+                chains.contains("KUBE-SVC-"),
+            )
+        });
+        let nftables = other == ProxyMode::Nftables;
+        assert_eq!(left, (nftables, !nftables, false));
+    });
+}

@@ -1,0 +1,48 @@
+//! How chains and sets are called.
+
+use sha2::{Digest, Sha256};
+
+use crate::services::{ServiceInfo, ServicePort};
+
+/// The longest chain name in bytes; a hash in it keeps names apart that are cut.
+pub(super) const MAX_NAME_BYTES: usize = 100;
+/// How many digits of a hash a name carries.
+const HASH_DIGITS: usize = 10;
+
+/// The names of a service port's chains: readable, unique and short enough.
+pub(super) struct Names {
+    hash: String,
+    readable: String,
+}
+
+impl Names {
+    pub(super) fn new(service: &ServiceInfo, port: &ServicePort) -> Names {
+        let ServiceInfo {
+            namespace, name, ..
+        } = service;
+        let readable = format!(
+            "{namespace}/{name}/{}/{}",
+            port.protocol.lowercase(),
+            port.port
+        );
+        let mut hash = hex::encode(Sha256::digest(&readable));
+        hash.truncate(HASH_DIGITS);
+        Names { hash, readable }
+    }
+
+    pub(super) fn chain(&self, prefix: &str) -> String {
+        cut(format!("{prefix}-{}-{}", self.hash, self.readable))
+    }
+
+    pub(super) fn endpoint(&self, prefix: &str, endpoint_id: &str) -> String {
+        cut(format!(
+            "{prefix}-{}-{endpoint_id}-{}",
+            self.hash, self.readable
+        ))
+    }
+}
+
+fn cut(mut name: String) -> String {
+    name.truncate(MAX_NAME_BYTES);
+    name
+}

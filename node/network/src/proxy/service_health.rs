@@ -1,0 +1,196 @@
+//! `healthCheckNodePort`: where a load balancer asks whether this node has endpoints of a Service that wants local ones.
+//!
+//! Upstream: `pkg/proxy/healthcheck/service_health.go`.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderName, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use node_io::connections;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::health::Health;
+use super::plan::HealthCheck;
+use crate::agent::NodeAgent;
+use crate::services::Key;
+
+/// How much of the traffic a node can take, for load balancers that weigh.
+const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
+
+/// The ports that are open.
+pub(super) struct HealthChecks {
+    health: Health,
+    agent: Arc<dyn NodeAgent>,
+    open: BTreeMap<Key, Listener>,
+}
+
+struct Listener {
+    port: u16,
+    endpoints: Arc<AtomicUsize>,
+    server: JoinHandle<()>,
+    /// Ends the connections that are open.
+    _stop: DropGuard,
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.server.abort();
+    }
+}
+
+impl HealthChecks {
+    pub(super) fn new(health: Health, agent: Arc<dyn NodeAgent>) -> HealthChecks {
+        HealthChecks {
+            health,
+            agent,
+            open: BTreeMap::new(),
+        }
+    }
+
+    /// Opens and closes ports as the plan has them. One that is taken is tried again with the next plan.
+    pub(super) async fn sync(&mut self, desired: &BTreeMap<Key, HealthCheck>) {
+        let stays =
+            |key: &Key, open: &Listener| desired.get(key).is_some_and(|w| w.port == open.port);
+        let gone = self.open.iter().filter(|(key, open)| !stays(key, open));
+        let gone: Vec<Key> = gone.map(|(key, _)| key.clone()).collect();
+        for mut open in gone.iter().filter_map(|key| self.open.remove(key)) {
+            // Its port may be the next one's.
+            open.server.abort();
+            let _ = (&mut open.server).await;
+        }
+        for (key, check) in desired {
+            if let Some(open) = self.open.get(key) {
+                open.endpoints.store(check.endpoints, Ordering::Relaxed);
+                continue;
+            }
+            match self.listen(key, *check).await {
+                Ok(open) => {
+                    self.open.insert(key.clone(), open);
+                }
+                Err(error) => {
+                    let (namespace, name) = key;
+                    let message = format!(
+                        "failed to start healthcheck \"{namespace}/{name}\" on port {}: {error}",
+                        check.port
+                    );
+                    tracing::warn!("{message}");
+                    let reason = "FailedToStartServiceHealthcheck";
+                    self.agent.record_service_warning(key, reason, message);
+                }
+            }
+        }
+    }
+
+    async fn listen(&self, key: &Key, check: HealthCheck) -> std::io::Result<Listener> {
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, check.port));
+        let listener = TcpListener::bind(address).await?;
+        let endpoints = Arc::new(AtomicUsize::new(check.endpoints));
+        let state = HandlerState {
+            service: key.clone(),
+            endpoints: endpoints.clone(),
+            health: self.health.clone(),
+        };
+        let router = Router::new().fallback(respond).with_state(state);
+        let stop = CancellationToken::new();
+        let server = connections::serve(listener, router, stop.clone());
+        Ok(Listener {
+            port: check.port,
+            endpoints,
+            server: tokio::spawn(server),
+            _stop: stop.drop_guard(),
+        })
+    }
+}
+
+#[derive(Clone)]
+struct HandlerState {
+    service: Key,
+    endpoints: Arc<AtomicUsize>,
+    health: Health,
+}
+
+/// kube-proxy's response, to every path.
+async fn respond(State(state): State<HandlerState>) -> Response {
+    let endpoints = state.endpoints.load(Ordering::Relaxed);
+    let healthy = state.health.is_healthy();
+    let code = match endpoints > 0 && healthy {
+        true => StatusCode::OK,
+        false => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let headers = [
+        (header::CONTENT_TYPE, "application/json".to_owned()),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
+        (WEIGHT, endpoints.to_string()),
+    ];
+    let (namespace, name) = &state.service;
+    let body = format!(
+        "{{\n\t\"service\": {{\n\t\t\"namespace\": \"{namespace}\",\n\t\t\"name\": \"{name}\"\n\t}},\n\
+         \t\"localEndpoints\": {endpoints},\n\t\"serviceProxyHealthy\": {healthy}\n}}"
+    );
+    (code, headers, body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::testbed::{Namespace, NoAgent, missing};
+
+    /// What the port says; none if nobody listens.
+    async fn ask(port: u16) -> Option<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
+        let request = b"GET / HTTP/1.0\r\n\r\n";
+        stream.write_all(request).await.ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        Some(response)
+    }
+
+    #[test]
+    fn ports_follow_the_services() {
+        if let Some(why) = missing(&["ip"]) {
+            skip::because(why);
+            return;
+        }
+        Namespace::new().block_on(open_move_and_close);
+    }
+
+    async fn open_move_and_close() {
+        let mut checks = HealthChecks::new(Health::new(), Arc::new(NoAgent));
+        let (port, key) = (
+            free_port::free_port().expect("a port"),
+            ("ns".to_owned(), "web".to_owned()),
+        );
+        let desired = |endpoints| BTreeMap::from([(key.clone(), HealthCheck { port, endpoints })]);
+        checks.sync(&desired(2)).await;
+        let good = ask(port).await.expect("a response");
+        assert!(
+            good.starts_with("HTTP/1.0 200") && good.contains("\"localEndpoints\": 2"),
+            "{good}"
+        );
+        assert!(
+            good.contains("x-load-balancing-endpoint-weight: 2"),
+            "{good}"
+        );
+        checks.sync(&desired(0)).await;
+        let bad = ask(port).await.expect("a response");
+        assert!(bad.starts_with("HTTP/1.0 503"), "{bad}");
+        // Another Service takes the port over at once.
+        let other = ("ns".to_owned(), "api".to_owned());
+        let check = HealthCheck { port, endpoints: 1 };
+        checks.sync(&BTreeMap::from([(other, check)])).await;
+        let next = ask(port).await.expect("a response");
+        assert!(next.contains("\"name\": \"api\""), "{next}");
+        checks.sync(&BTreeMap::new()).await;
+        assert_eq!(ask(port).await, None);
+    }
+}

@@ -1,0 +1,123 @@
+//! What the proxy goes by between its start and the first lists of Services and pods: the rules of the former run, or a checkpoint.
+//!
+//! Pure. It must not know the kernel.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::HostPort;
+use crate::services::{ServiceState, Snapshot};
+
+/// How long the host ports of the former run stay after Services were listed: pods report theirs one by one.
+const HOST_PORT_GRACE: Duration = Duration::from_secs(10);
+
+/// The content of the checkpoint.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    pub(crate) services: Snapshot,
+    pub(crate) host_ports: Vec<HostPort>,
+}
+
+/// What is left of the former run.
+pub(super) struct Startup {
+    services: Option<ServiceState>,
+    host_ports: Vec<HostPort>,
+    /// The kernel has its rules. They may be newer than the checkpoint.
+    inherited: bool,
+    /// When the saved host ports go; set once Services are listed.
+    grace_ends: Option<Instant>,
+}
+
+impl Startup {
+    pub(super) fn new(saved: Option<Saved>, inherited: bool) -> Startup {
+        Startup {
+            services: saved.as_ref().map(|saved| saved.services.to_state()),
+            host_ports: saved.unwrap_or_default().host_ports,
+            inherited,
+            grace_ends: None,
+        }
+    }
+
+    /// Somebody has changed the rules. Says whether a checkpoint can restore them.
+    pub(super) fn rules_lost(&mut self) -> bool {
+        self.inherited = false;
+        self.services.is_some()
+    }
+
+    /// The Services to write while none are listed; none if the kernel is better left alone.
+    pub(super) fn services(&mut self, host_ports: &[HostPort]) -> Option<&ServiceState> {
+        self.inherited &= host_ports.iter().all(|port| self.host_ports.contains(port));
+        self.services.as_ref().filter(|_| !self.inherited)
+    }
+
+    /// Services are listed. Gives the time until the saved host ports go, if there are any.
+    pub(super) fn listed(&mut self, now: Instant) -> Option<Duration> {
+        self.services = None;
+        // After a reboot the pods have other addresses.
+        let grace = HOST_PORT_GRACE * u32::from(self.inherited);
+        let ends = *self.grace_ends.get_or_insert(now + grace);
+        if now >= ends {
+            self.host_ports.clear();
+        }
+        (!self.host_ports.is_empty()).then(|| ends - now)
+    }
+
+    /// These ports, and behind them the saved ones of pods. The cluster DNS reports its own at once.
+    pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: IpAddr) -> Vec<HostPort> {
+        let key = |port: &HostPort| (port.host_ip, port.host_port, port.protocol);
+        let saved = self.host_ports.iter().filter(|saved| {
+            saved.pod_ip != cluster_dns && known.iter().all(|port| key(port) != key(saved))
+        });
+        known.iter().chain(saved).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::Protocol;
+
+    fn port(host_port: u16, pod: u8) -> HostPort {
+        HostPort {
+            host_ip: None,
+            host_port,
+            protocol: Protocol::Tcp,
+            pod_ip: [10, 42, 0, pod].into(),
+            container_port: 80,
+        }
+    }
+
+    fn start(inherited: bool) -> Startup {
+        let saved = Saved {
+            services: Snapshot::default(),
+            host_ports: vec![port(1, 2), port(2, 3)],
+        };
+        Startup::new(Some(saved), inherited)
+    }
+
+    #[test]
+    fn a_checkpoint_restores_rules_and_never_overrules_them() {
+        assert!(Startup::new(None, false).services(&[]).is_none());
+        assert!(start(false).services(&[]).is_some());
+        let mut kept = start(true);
+        assert!(kept.services(&[port(1, 2)]).is_none());
+        assert!(kept.rules_lost());
+        assert!(kept.services(&[]).is_some());
+    }
+
+    #[test]
+    fn host_ports_stay_until_pods_had_time_to_report_theirs() {
+        let (now, dns) = (Instant::now(), IpAddr::from([10, 43, 0, 10]));
+        let mut restarted = start(true);
+        assert_eq!(restarted.listed(now), Some(HOST_PORT_GRACE));
+        let known = [port(1, 9)];
+        assert_eq!(restarted.host_ports(&known, dns), [port(1, 9), port(2, 3)]);
+        assert_eq!(restarted.listed(now + HOST_PORT_GRACE), None);
+        assert_eq!(restarted.host_ports(&known, dns), known);
+        let mut rebooted = start(false);
+        assert_eq!(rebooted.listed(now), None);
+        assert_eq!(rebooted.host_ports(&[], dns), []);
+    }
+}

@@ -1,0 +1,181 @@
+//! Which tracked UDP flows no longer lead where they should: pure.
+//!
+//! A client that keeps its port would be sent for ever to the endpoint that it met first. Frontends are ports of Services and host
+//! ports alike. It must not know how flows are found or forgotten.
+//!
+//! Upstream: `pkg/proxy/conntrack/cleanup.go`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use super::HostPort;
+use super::endpoints::PortEndpoints;
+use crate::services::{Protocol, ServiceInfo, ServicePort};
+
+/// What clients send to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Frontend {
+    Address(SocketAddr),
+    /// A port on every address of this node.
+    Node(u16),
+}
+
+/// Where UDP clients send to and which endpoints may answer them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct UdpFrontends(BTreeMap<Frontend, BTreeSet<SocketAddr>>);
+
+impl UdpFrontends {
+    /// Adds a port of a Service; those of other protocols do not matter.
+    pub(super) fn service(
+        &mut self,
+        service: &ServiceInfo,
+        port: &ServicePort,
+        endpoints: &PortEndpoints,
+    ) {
+        if port.protocol != Protocol::Udp {
+            return;
+        }
+        let addresses = [
+            &service.cluster_ips,
+            &service.external_ips,
+            &service.load_balancer_ips,
+        ];
+        let addresses = addresses.into_iter().flatten();
+        let fronts = addresses.map(|ip| Frontend::Address(SocketAddr::new(*ip, port.port)));
+        let node = (port.node_port != 0).then_some(Frontend::Node(port.node_port));
+        for front in fronts.chain(node) {
+            let serving = endpoints.serving.iter();
+            self.add(front, serving.map(|address| (*address).into()).collect());
+        }
+    }
+
+    /// Adds a host port; those of other protocols do not matter.
+    pub(super) fn host_port(&mut self, port: &HostPort) {
+        if port.protocol != Protocol::Udp {
+            return;
+        }
+        let front = match port.host_ip {
+            Some(ip) if !ip.is_unspecified() => {
+                Frontend::Address(SocketAddr::new(ip, port.host_port))
+            }
+            _ => Frontend::Node(port.host_port),
+        };
+        let pod = SocketAddr::new(port.pod_ip, port.container_port);
+        self.add(front, [pod].into());
+    }
+
+    /// The first of two that are equal wins, as in the rules.
+    fn add(&mut self, front: Frontend, endpoints: BTreeSet<SocketAddr>) {
+        self.0.entry(front).or_insert(endpoints);
+    }
+
+    /// Whether there may be flows that are stale now and were not before: an endpoint or a frontend is gone, or has come where there
+    /// was none, and flows that began earlier pass it by.
+    pub(super) fn leaves_flows(&self, before: &UdpFrontends) -> bool {
+        let mut old = before.0.iter();
+        let lost =
+            old.any(|(front, old)| !self.0.get(front).is_some_and(|new| new.is_superset(old)));
+        let had_some = |front| before.0.get(front).is_some_and(|old| !old.is_empty());
+        let mut new = self.0.iter();
+        lost || new.any(|(front, endpoints)| !endpoints.is_empty() && !had_some(front))
+    }
+
+    /// Whether a tracked flow leads elsewhere than to an endpoint. `before` names frontends that may be gone, `own` this node's
+    /// addresses.
+    pub(super) fn is_stale(
+        &self,
+        before: &UdpFrontends,
+        own: &BTreeSet<IpAddr>,
+        destination: SocketAddr,
+        endpoint: SocketAddr,
+    ) -> bool {
+        let node = own
+            .contains(&destination.ip())
+            .then_some(Frontend::Node(destination.port()));
+        let fronts = || [Frontend::Address(destination)].into_iter().chain(node);
+        if let Some(allowed) = fronts().find_map(|front| self.0.get(&front)) {
+            // One that was never translated began before there was an endpoint.
+            let translated = destination != endpoint;
+            return !allowed.contains(&endpoint) && (translated || !allowed.is_empty());
+        }
+        let mut old = fronts().filter_map(|front| before.0.get(&front));
+        old.any(|endpoints| endpoints.contains(&endpoint))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(text: &str) -> SocketAddr {
+        text.parse().expect("address")
+    }
+
+    /// `10.43.0.5:53` and port 30053 of the node lead to these endpoints, port 5140 to this pod.
+    fn frontends(endpoints: &[&str], pod: Option<&str>) -> UdpFrontends {
+        let mut udp = UdpFrontends::default();
+        let all: BTreeSet<SocketAddr> = endpoints.iter().map(|e| address(e)).collect();
+        udp.add(Frontend::Address(address("10.43.0.5:53")), all.clone());
+        udp.add(Frontend::Node(30053), all);
+        if let Some(pod) = pod.map(address) {
+            udp.host_port(&HostPort {
+                host_ip: None,
+                host_port: 5140,
+                protocol: Protocol::Udp,
+                pod_ip: pod.ip(),
+                container_port: pod.port(),
+            });
+        }
+        udp
+    }
+
+    #[test]
+    fn flows_to_what_is_no_endpoint_are_stale() {
+        let before = frontends(&["10.42.0.1:53", "10.42.0.2:53"], Some("10.42.0.7:514"));
+        let now = frontends(&["10.42.0.2:53"], Some("10.42.0.8:514"));
+        let none = UdpFrontends::default();
+        let own = BTreeSet::from([address("192.0.2.2:0").ip()]);
+        let check = |now: &UdpFrontends, flow: [&str; 2], expect| {
+            let [destination, endpoint] = flow.map(address);
+            let stale = now.is_stale(&before, &own, destination, endpoint);
+            assert_eq!(stale, expect, "{flow:?}");
+        };
+        check(&now, ["10.43.0.5:53", "10.42.0.1:53"], true);
+        check(&now, ["10.43.0.5:53", "10.42.0.2:53"], false);
+        check(&now, ["192.0.2.2:30053", "10.42.0.1:53"], true);
+        check(&now, ["192.0.2.2:5140", "10.42.0.7:514"], true);
+        check(&now, ["192.0.2.2:5140", "10.42.0.8:514"], false);
+        // Began before there was an endpoint.
+        check(&now, ["192.0.2.2:30053", "192.0.2.2:30053"], true);
+        check(
+            &frontends(&[], None),
+            ["10.43.0.5:53", "10.43.0.5:53"],
+            false,
+        );
+        // The same port of another machine, and another's translation.
+        check(&now, ["198.51.100.8:30053", "198.51.100.8:30053"], false);
+        check(&now, ["10.43.0.6:99", "10.42.0.1:53"], false);
+        check(&none, ["10.43.0.5:53", "10.42.0.1:53"], true);
+        check(&none, ["192.0.2.2:5140", "10.42.0.7:514"], true);
+    }
+
+    #[test]
+    fn flows_are_looked_for_when_some_may_be_stale() {
+        let [none, one, two] = [
+            &[][..],
+            &["10.42.0.1:53"],
+            &["10.42.0.1:53", "10.42.0.2:53"],
+        ]
+        .map(|endpoints| frontends(endpoints, None));
+        for (before, now, expect) in [
+            (&two, &one, true),
+            (&one, &two, false),
+            (&one, &one, false),
+            (&none, &one, true),
+            (&one, &UdpFrontends::default(), true),
+            (&UdpFrontends::default(), &none, false),
+        ] {
+            assert_eq!(now.leaves_flows(before), expect, "{before:?} {now:?}");
+        }
+    }
+}

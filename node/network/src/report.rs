@@ -1,0 +1,55 @@
+//! Shows the outcome of a round of work on the kernel in a health check, with the fix that suits its cause.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use health::Check;
+
+use crate::error::NetworkError;
+
+/// How often sysctls and files are read, and how soon a round that failed is repeated.
+pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(3);
+/// A round that takes longer fails its check, and goes on.
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(8);
+
+/// Says whether the round succeeded.
+pub(crate) async fn report(
+    check: &Check,
+    round: impl Future<Output = Result<(), NetworkError>>,
+) -> bool {
+    let mut round = pin!(round);
+    let outcome = match tokio::time::timeout(SLOW_SYNC_THRESHOLD, &mut round).await {
+        Ok(outcome) => outcome,
+        Err(_) => {
+            check.fail_with_fix(
+                format_args!("the kernel has not applied a change within {SLOW_SYNC_THRESHOLD:?}"),
+                "check the machine's load, and look for an nft or iptables process that hangs",
+            );
+            round.await
+        }
+    };
+    match outcome.as_ref().map_err(|error| (error, fix(error))) {
+        Ok(()) => check.pass(),
+        Err((error, Some(fix))) => check.fail_with_fix(error, fix),
+        Err((error, None)) => check.fail(error),
+    }
+    outcome.is_ok()
+}
+
+fn fix(error: &NetworkError) -> Option<String> {
+    Some(match error {
+        NetworkError::NotInstalled { package, .. } => format!("install the package {package}"),
+        NetworkError::LinkDown(device) => format!("run `ip link set {device} up`"),
+        NetworkError::NoCarrier(device) => {
+            format!("check the cable or the switch port of {device}")
+        }
+        NetworkError::NoRoute { .. } => {
+            "restore the machine's own address and routes, as a restart of its network service does"
+                .to_owned()
+        }
+        NetworkError::File { source, .. } if source.kind() == std::io::ErrorKind::StorageFull => {
+            "free space on the disk of the data directory".to_owned()
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,12 @@
+//! The one compact copy of Services and EndpointSlices, which the service proxy, the cluster DNS and pods' environments share.
+//!
+//! Upstream: `pkg/proxy/config`, `pkg/proxy/serviceport.go`, `pkg/proxy/endpointslicecache.go`.
+
+mod cache;
+mod model;
+mod state;
+
+pub use cache::ServiceCache;
+pub(crate) use model::{Endpoint, Key, ServicePort};
+pub use model::{Protocol, ServiceInfo, SliceInfo};
+pub(crate) use state::{Change, ServiceState, Snapshot};

@@ -1,0 +1,295 @@
+//! Services and EndpointSlices reduced to what proxy and DNS need.
+//!
+//! They are stored in a checkpoint: a new field needs a default. Pure. It must not know where the objects come from.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{LoadBalancerStatus, ServiceSpec};
+use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
+use kube::core::Object;
+use serde::{Deserialize, Serialize};
+
+/// A Service without the parts that nobody here needs: what cannot be read in them must not stop the node.
+pub type Service = Object<ServiceSpec, ServiceStatus>;
+
+/// The part of a Service's status that leads to it.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceStatus {
+    load_balancer: Option<LoadBalancerStatus>,
+}
+
+/// Ties an EndpointSlice to its Service.
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+/// A Service with this label is another proxy's business (KEP-2447).
+const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// `sessionAffinityConfig.clientIP.timeoutSeconds` when it is not set.
+const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
+
+/// A transport protocol of Services and pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Protocol {
+    /// TCP
+    Tcp,
+    /// UDP
+    Udp,
+    /// SCTP
+    Sctp,
+}
+
+impl Protocol {
+    /// Reads the API's spelling; nothing means TCP.
+    pub fn parse(text: Option<&str>) -> Option<Protocol> {
+        match text.unwrap_or("TCP") {
+            "TCP" => Some(Protocol::Tcp),
+            "UDP" => Some(Protocol::Udp),
+            "SCTP" => Some(Protocol::Sctp),
+            _ => None,
+        }
+    }
+
+    /// As `nft` and DNS labels spell it.
+    pub fn lowercase(self) -> &'static str {
+        match self {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+            Protocol::Sctp => "sctp",
+        }
+    }
+}
+
+/// Namespace and name.
+pub type Key = (String, String);
+
+/// One port of a Service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServicePort {
+    pub name: String,
+    pub protocol: Protocol,
+    pub port: u16,
+    /// Zero when there is none.
+    pub node_port: u16,
+}
+
+/// Session affinity by the client's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Affinity {
+    pub timeout_seconds: u32,
+}
+
+/// A Service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceInfo {
+    pub namespace: String,
+    pub name: String,
+    pub cluster_ips: Vec<IpAddr>,
+    pub headless: bool,
+    pub external_name: Option<String>,
+    pub ports: Vec<ServicePort>,
+    pub external_ips: Vec<IpAddr>,
+    pub load_balancer_ips: Vec<IpAddr>,
+    #[serde(with = "crate::as_text")]
+    pub source_ranges: Vec<IpNet>,
+    pub affinity: Option<Affinity>,
+    pub internal_local: bool,
+    pub external_local: bool,
+    pub publish_not_ready: bool,
+    /// Where load balancers ask whether this node has endpoints; zero where they need not ask.
+    pub health_check_node_port: u16,
+    /// Whether rules are this proxy's business.
+    pub proxied: bool,
+}
+
+/// One endpoint of a slice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    pub address: IpAddr,
+    pub ready: bool,
+    pub serving: bool,
+    pub terminating: bool,
+    pub hostname: Option<String>,
+    pub node: Option<String>,
+    /// The nodes and zones whose clients shall use it (KEP-3015); none is no advice.
+    pub for_nodes: Vec<String>,
+    pub for_zones: Vec<String>,
+}
+
+/// A port of a slice; its name is the one of the service port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlicePort {
+    pub name: String,
+    pub protocol: Protocol,
+    pub port: u16,
+}
+
+/// An EndpointSlice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SliceInfo {
+    pub key: Key,
+    pub service: Key,
+    pub ports: Vec<SlicePort>,
+    pub endpoints: Vec<Endpoint>,
+}
+
+fn addresses<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<IpAddr> {
+    texts
+        .into_iter()
+        .filter_map(|text| text.parse().ok())
+        .collect()
+}
+
+fn port_number(port: i32) -> u16 {
+    u16::try_from(port).unwrap_or(0)
+}
+
+impl ServiceInfo {
+    /// Takes from a Service what is needed; `None` for an object without a name.
+    pub fn from_api(service: &Service) -> Option<ServiceInfo> {
+        let metadata = &service.metadata;
+        let spec = &service.spec;
+        let mut cluster_ips = addresses(spec.cluster_ips.iter().flatten());
+        if cluster_ips.is_empty() {
+            cluster_ips = addresses(spec.cluster_ip.iter());
+        }
+        let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
+        let kind = spec.type_.as_deref().unwrap_or("ClusterIP");
+        let external = kind == "ExternalName";
+        let ingress = service
+            .status
+            .iter()
+            .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        // An address of mode Proxy is the load balancer's own: traffic comes back from it, not past it (KEP-1860).
+        let load_balancer_ips = ingress
+            .flatten()
+            .filter(|ingress| kind == "LoadBalancer" && ingress.ip_mode.as_deref() != Some("Proxy"))
+            .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
+            .collect();
+        let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+            let seconds = spec
+                .session_affinity_config
+                .as_ref()
+                .and_then(|c| c.client_ip.as_ref()?.timeout_seconds);
+            let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
+            Affinity {
+                timeout_seconds: seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS),
+            }
+        });
+        let labels = metadata.labels.as_ref();
+        let external_local = local(&spec.external_traffic_policy);
+        let health_check = spec
+            .health_check_node_port
+            .filter(|_| kind == "LoadBalancer" && external_local);
+        Some(ServiceInfo {
+            namespace: metadata.namespace.clone()?,
+            name: metadata.name.clone()?,
+            headless: !external && spec.cluster_ip.as_deref() == Some("None"),
+            cluster_ips: if external { Vec::new() } else { cluster_ips },
+            external_name: if external {
+                spec.external_name.clone()
+            } else {
+                None
+            },
+            ports: spec
+                .ports
+                .iter()
+                .flatten()
+                .filter_map(service_port)
+                .collect(),
+            external_ips: addresses(spec.external_ips.iter().flatten()),
+            load_balancer_ips,
+            source_ranges: spec
+                .load_balancer_source_ranges
+                .iter()
+                .flatten()
+                .filter_map(|range| range.trim().parse().ok())
+                .collect(),
+            affinity,
+            internal_local: local(&spec.internal_traffic_policy),
+            external_local,
+            publish_not_ready: spec.publish_not_ready_addresses.unwrap_or(false),
+            health_check_node_port: health_check.map_or(0, port_number),
+            proxied: !labels.is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)),
+        })
+    }
+
+    pub fn key(&self) -> Key {
+        (self.namespace.clone(), self.name.clone())
+    }
+}
+
+fn service_port(port: &k8s_openapi::api::core::v1::ServicePort) -> Option<ServicePort> {
+    Some(ServicePort {
+        name: port.name.clone().unwrap_or_default(),
+        protocol: Protocol::parse(port.protocol.as_deref())?,
+        port: port_number(port.port),
+        node_port: port.node_port.map_or(0, port_number),
+    })
+}
+
+impl SliceInfo {
+    /// Takes from a slice what is needed; `None` when it belongs to no Service or holds names instead of addresses.
+    pub fn from_api(slice: &EndpointSlice) -> Option<SliceInfo> {
+        if slice.address_type == "FQDN" {
+            return None;
+        }
+        let namespace = slice.metadata.namespace.clone()?;
+        let service = slice
+            .metadata
+            .labels
+            .as_ref()?
+            .get(SERVICE_NAME_LABEL)?
+            .clone();
+        let ports = slice.ports.iter().flatten().filter_map(|port| {
+            Some(SlicePort {
+                name: port.name.clone().unwrap_or_default(),
+                protocol: Protocol::parse(port.protocol.as_deref())?,
+                port: port_number(port.port?),
+            })
+        });
+        Some(SliceInfo {
+            key: (namespace.clone(), slice.metadata.name.clone()?),
+            service: (namespace, service),
+            ports: ports.collect(),
+            endpoints: slice
+                .endpoints
+                .iter()
+                .flatten()
+                .filter_map(endpoint)
+                .collect(),
+        })
+    }
+}
+
+/// Only the first address counts; what is unknown counts as ready and serving, as the API says.
+fn endpoint(endpoint: &ApiEndpoint) -> Option<Endpoint> {
+    let conditions = endpoint.conditions.as_ref();
+    let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
+    let hints = endpoint.hints.as_ref();
+    let nodes = hints.and_then(|h| h.for_nodes.as_ref());
+    let zones = hints.and_then(|h| h.for_zones.as_ref());
+    Some(Endpoint {
+        address: endpoint.addresses.first()?.parse().ok()?,
+        ready,
+        serving: conditions.and_then(|c| c.serving).unwrap_or(ready),
+        terminating: conditions.and_then(|c| c.terminating).unwrap_or(false),
+        hostname: endpoint
+            .hostname
+            .clone()
+            .filter(|hostname| !hostname.is_empty()),
+        node: endpoint.node_name.clone(),
+        for_nodes: nodes
+            .into_iter()
+            .flatten()
+            .map(|n| n.name.clone())
+            .collect(),
+        for_zones: zones
+            .into_iter()
+            .flatten()
+            .map(|z| z.name.clone())
+            .collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests;

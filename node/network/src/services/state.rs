@@ -1,0 +1,233 @@
+//! All Services and slices, indexed by what proxy and DNS look for.
+//!
+//! Pure: reduced objects in, state out.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::model::{Key, ServiceInfo, SliceInfo};
+
+/// All Services and slices, with the lookups that proxy and DNS make.
+#[derive(Debug, Default)]
+pub struct ServiceState {
+    services: BTreeMap<Key, Arc<ServiceInfo>>,
+    slices: BTreeMap<Key, Arc<SliceInfo>>,
+    by_service: HashMap<Key, BTreeSet<String>>,
+    by_cluster_ip: HashMap<IpAddr, Key>,
+    by_endpoint: HashMap<IpAddr, BTreeSet<Key>>,
+}
+
+/// The state at one moment, without its indexes. It shares the objects, so it is cheap to make and to compare.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Snapshot {
+    services: Vec<Arc<ServiceInfo>>,
+    slices: Vec<Arc<SliceInfo>>,
+}
+
+/// A step from one state to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Service(Arc<ServiceInfo>),
+    Slice(Arc<SliceInfo>),
+    DeleteService(Key),
+    DeleteSlice(Key),
+}
+
+impl Snapshot {
+    /// What leads from `old` to this. Additions come first, so that no name is missing between two steps.
+    pub(crate) fn changes_since(&self, old: &Snapshot) -> Vec<Change> {
+        let (services, gone_services) = difference(&old.services, &self.services, |service| {
+            (&service.namespace, &service.name)
+        });
+        let (slices, gone_slices) = difference(&old.slices, &self.slices, |slice| {
+            (&slice.key.0, &slice.key.1)
+        });
+        let changes = slices.into_iter().map(Change::Slice);
+        let changes = changes.chain(services.into_iter().map(Change::Service));
+        let changes = changes.chain(gone_services.into_iter().map(Change::DeleteService));
+        let changes = changes.chain(gone_slices.into_iter().map(Change::DeleteSlice));
+        changes.collect()
+    }
+
+    pub(crate) fn to_state(&self) -> ServiceState {
+        let mut state = ServiceState::default();
+        for change in self.changes_since(&Snapshot::default()) {
+            state.apply(change);
+        }
+        state
+    }
+}
+
+/// The objects that are new or changed, and the keys of those that are gone.
+fn difference<T: Eq>(
+    old: &[Arc<T>],
+    new: &[Arc<T>],
+    key: fn(&T) -> (&String, &String),
+) -> (Vec<Arc<T>>, Vec<Key>) {
+    let mut old: HashMap<_, _> = old.iter().map(|object| (key(object), object)).collect();
+    let mut changed = Vec::new();
+    for object in new {
+        if old.remove(&key(object)) != Some(object) {
+            changed.push(object.clone());
+        }
+    }
+    let gone = old.into_keys().map(|(a, b)| (a.clone(), b.clone()));
+    (changed, gone.collect())
+}
+
+impl ServiceState {
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            services: self.services.values().cloned().collect(),
+            slices: self.slices.values().cloned().collect(),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Service(service) => self.apply_service(Arc::unwrap_or_clone(service)),
+            Change::Slice(slice) => self.apply_slice(Arc::unwrap_or_clone(slice)),
+            Change::DeleteService(key) => self.delete_service(&key),
+            Change::DeleteSlice(key) => self.delete_slice(&key),
+        };
+    }
+
+    pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceInfo>> {
+        self.services.values()
+    }
+
+    pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceInfo>> {
+        self.services.get(&(namespace.to_owned(), name.to_owned()))
+    }
+
+    /// Whether any Service lives in a namespace: a name below one that has none does not exist.
+    pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
+        let start = (namespace.to_owned(), String::new());
+        self.services
+            .range(start..)
+            .next()
+            .is_some_and(|((found, _), _)| found == namespace)
+    }
+
+    /// The slices of a Service, in the order of their names.
+    pub fn slices(&self, service: &Key) -> impl Iterator<Item = &Arc<SliceInfo>> {
+        let namespace = service.0.clone();
+        self.by_service
+            .get(service)
+            .into_iter()
+            .flatten()
+            .filter_map(move |name| self.slices.get(&(namespace.clone(), name.clone())))
+    }
+
+    pub(crate) fn service_of_cluster_ip(&self, address: IpAddr) -> Option<&Arc<ServiceInfo>> {
+        self.services.get(self.by_cluster_ip.get(&address)?)
+    }
+
+    /// The Services that have an address among their endpoints.
+    pub(crate) fn services_of_endpoint(
+        &self,
+        address: IpAddr,
+    ) -> impl Iterator<Item = &Arc<ServiceInfo>> {
+        self.by_endpoint
+            .get(&address)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.services.get(key))
+    }
+
+    /// Puts in a Service; says whether that changed anything.
+    pub fn apply_service(&mut self, service: ServiceInfo) -> bool {
+        let key = service.key();
+        if self.services.get(&key).is_some_and(|old| **old == service) {
+            return false;
+        }
+        self.delete_service(&key);
+        for ip in &service.cluster_ips {
+            self.by_cluster_ip.insert(*ip, key.clone());
+        }
+        self.services.insert(key, Arc::new(service));
+        true
+    }
+
+    pub(crate) fn delete_service(&mut self, key: &Key) -> bool {
+        let Some(old) = self.services.remove(key) else {
+            return false;
+        };
+        for ip in &old.cluster_ips {
+            if self.by_cluster_ip.get(ip) == Some(key) {
+                self.by_cluster_ip.remove(ip);
+            }
+        }
+        true
+    }
+
+    /// Puts in a slice; says whether that changed anything.
+    pub fn apply_slice(&mut self, slice: SliceInfo) -> bool {
+        if self
+            .slices
+            .get(&slice.key)
+            .is_some_and(|old| **old == slice)
+        {
+            return false;
+        }
+        self.delete_slice(&slice.key);
+        self.by_service
+            .entry(slice.service.clone())
+            .or_default()
+            .insert(slice.key.1.clone());
+        for endpoint in &slice.endpoints {
+            self.by_endpoint
+                .entry(endpoint.address)
+                .or_default()
+                .insert(slice.service.clone());
+        }
+        self.slices.insert(slice.key.clone(), Arc::new(slice));
+        true
+    }
+
+    pub(crate) fn delete_slice(&mut self, key: &Key) -> bool {
+        let Some(old) = self.slices.remove(key) else {
+            return false;
+        };
+        let mut siblings = BTreeSet::new();
+        if let Some(names) = self.by_service.get_mut(&old.service) {
+            names.remove(&key.1);
+            siblings.clone_from(names);
+            if names.is_empty() {
+                self.by_service.remove(&old.service);
+            }
+        }
+        for endpoint in &old.endpoints {
+            let elsewhere = siblings
+                .iter()
+                .filter_map(|name| self.slices.get(&(key.0.clone(), name.clone())));
+            let mut elsewhere = elsewhere.flat_map(|slice| &slice.endpoints);
+            if elsewhere.any(|other| other.address == endpoint.address) {
+                continue;
+            }
+            if let Some(services) = self.by_endpoint.get_mut(&endpoint.address) {
+                services.remove(&old.service);
+                if services.is_empty() {
+                    self.by_endpoint.remove(&endpoint.address);
+                }
+            }
+        }
+        true
+    }
+
+    /// The keys of all Services, to see after a new list which ones are gone.
+    pub(crate) fn service_keys(&self) -> Vec<Key> {
+        self.services.keys().cloned().collect()
+    }
+
+    /// The keys of all slices.
+    pub(crate) fn slice_keys(&self) -> Vec<Key> {
+        self.slices.keys().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

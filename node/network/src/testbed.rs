@@ -1,0 +1,148 @@
+//! For tests: network namespaces, each a thread that vanishes with it, and the parts of the network to run alone in one.
+
+use std::process::Command;
+use std::sync::{Arc, mpsc};
+use std::thread;
+
+use crate::agent::NodeAgent;
+pub use crate::dns::serve_here as serve_dns;
+use crate::error::NetworkError;
+pub use crate::pod_network::{NetworkConfig, configure};
+use crate::proxy::{self, HostPort, ProxyConfig, ProxyInputs, ProxyMode};
+use crate::services::ServiceCache;
+
+/// An agent that discards everything.
+pub(crate) struct NoAgent;
+
+#[async_trait::async_trait]
+impl NodeAgent for NoAgent {
+    async fn update_pod_cidr(
+        &self,
+        _: &str,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        Ok(())
+    }
+    fn set_dns_redirects(&self, _: Vec<HostPort>) {}
+    fn record_service_warning(&self, _: &(String, String), _: &'static str, _: String) {}
+    fn observe_proxy_sync(&self, _: std::time::Duration) {}
+}
+
+/// Runs the nftables proxy of the node `a` in the caller's network namespace.
+pub async fn run_proxy(
+    network: NetworkConfig,
+    services: Arc<ServiceCache>,
+) -> Result<(), NetworkError> {
+    let config = ProxyConfig {
+        mode: ProxyMode::Nftables,
+        node_name: "a".into(),
+        cluster_cidr: network.cluster_cidr,
+        service_cidr: network.service_cidr,
+        cluster_dns: network.cluster_dns,
+    };
+    proxy::run(config, ProxyInputs::alone(services)).await
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Says why a test that needs the kernel cannot run here.
+pub fn missing(programs: &[&str]) -> Option<String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Some("it must run as root".to_owned());
+    }
+    programs
+        .iter()
+        .find(|program| node_io::find_program(program).is_none())
+        .map(skip::missing_tool)
+}
+
+/// A thread in a network namespace of its own.
+pub struct Namespace {
+    jobs: mpsc::Sender<Job>,
+    thread_id: i32,
+}
+
+impl Namespace {
+    #[expect(clippy::new_without_default, reason = "it starts a thread")]
+    pub fn new() -> Namespace {
+        let (jobs, queue) = mpsc::channel::<Job>();
+        let (ready, is_ready) = mpsc::channel();
+        thread::spawn(move || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("a network namespace");
+            ready
+                .send(nix::unistd::gettid().as_raw())
+                .expect("the creator waits");
+            while let Ok(job) = queue.recv() {
+                job();
+            }
+        });
+        let namespace = Namespace {
+            jobs,
+            thread_id: is_ready.recv().expect("the thread lives"),
+        };
+        namespace.ip("link set lo up");
+        namespace
+    }
+
+    /// Runs something inside.
+    pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let (result, received) = mpsc::channel();
+        let job = Box::new(move || {
+            let _ = result.send(job());
+        });
+        self.jobs.send(job).expect("the thread lives");
+        received.recv().expect("the job did not panic")
+    }
+
+    /// Runs async code inside, on a runtime that stays on this thread.
+    pub fn block_on<F>(&self, make: impl FnOnce() -> F + Send + 'static) -> F::Output
+    where
+        F: Future,
+        F::Output: Send + 'static,
+    {
+        self.run(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build();
+            runtime.expect("a runtime").block_on(make())
+        })
+    }
+
+    /// Runs `ip` with arguments separated by spaces.
+    pub fn ip(&self, arguments: &str) {
+        let arguments = arguments.to_owned();
+        self.run(move || {
+            let program = node_io::find_program("ip").expect("checked before");
+            let output = Command::new(program)
+                .args(arguments.split(' '))
+                .output()
+                .expect("ip runs");
+            assert!(
+                output.status.success(),
+                "ip {arguments}: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+        });
+    }
+
+    /// Runs a shell script that must succeed, and gives its output.
+    pub fn sh(&self, script: &str) -> String {
+        let mut command = Command::new("sh");
+        command
+            .arg("-c")
+            .arg(format!("PATH=$PATH:/usr/sbin:/sbin; {script}"));
+        let output = self.run(move || command.output()).expect("sh runs");
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{script}: {complaint}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Connects two namespaces by a pair of devices; `other` gets `eth0`.
+    pub fn plug(&self, device: &str, other: &Namespace) {
+        self.ip(&format!(
+            "link add {device} type veth peer name eth0 netns {}",
+            other.thread_id
+        ));
+        self.ip(&format!("link set {device} up"));
+        other.ip("link set eth0 up");
+    }
+}

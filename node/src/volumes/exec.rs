@@ -1,0 +1,150 @@
+//! Programs of the host that volumes need, and what to install where one is missing.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+
+use node_io::find_program;
+use tonic::Status;
+
+use super::driver::Result;
+
+/// How much of a complaint is passed on, in bytes.
+const MAX_COMPLAINT_BYTES: usize = 600;
+
+/// Each program, and the packages that bring it: of Debian and Ubuntu, of others.
+const PACKAGES: [(&str, &str, &str); 10] = [
+    ("blkid", "util-linux", "util-linux"),
+    ("e2fsck", "e2fsprogs", "e2fsprogs"),
+    ("losetup", "mount", "util-linux"),
+    ("mkfs.ext4", "e2fsprogs", "e2fsprogs"),
+    ("mkfs.xfs", "xfsprogs", "xfsprogs"),
+    ("mount", "mount", "util-linux"),
+    ("mount.nfs", "nfs-common", "nfs-utils"),
+    ("resize2fs", "e2fsprogs", "e2fsprogs"),
+    ("xfs_growfs", "xfsprogs", "xfsprogs"),
+    ("xfs_repair", "xfsprogs", "xfsprogs"),
+];
+
+/// The program with these arguments, ready to be run.
+pub(super) fn command(program: &str, arguments: &[&str]) -> Result<Command> {
+    let path = find_program(program).ok_or_else(|| missing(program))?;
+    let mut command = Command::new(path);
+    command.args(arguments).env("LC_ALL", "C");
+    Ok(command)
+}
+
+/// Runs a program to its end; returns what it printed.
+pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String> {
+    let (code, output) = outcome(program, arguments)?;
+    match code {
+        0 => Ok(output),
+        _ => Err(Status::internal(output)),
+    }
+}
+
+/// The exit code, and what was printed; the complaint where it is not 0.
+pub(super) fn outcome(program: &str, arguments: &[&str]) -> Result<(i32, String)> {
+    end(program, &mut command(program, arguments)?)
+}
+
+/// The same of a program that keeps the file open, and thus its lock: if it outlives the agent, the next one finds it locked.
+pub(super) fn outcome_with(
+    file: &File,
+    program: &str,
+    arguments: &[&str],
+) -> Result<(i32, String)> {
+    let file = file.try_clone();
+    let file = file.map_err(|error| Status::internal(format!("{program}: {error}")))?;
+    end(program, command(program, arguments)?.stdin(file))
+}
+
+fn end(program: &str, command: &mut Command) -> Result<(i32, String)> {
+    let output = command
+        .output()
+        .map_err(|error| Status::internal(format!("{program}: {error}")))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_string();
+    let code = output.status.code().unwrap_or(-1);
+    if code == 0 {
+        return Ok((0, text(&output.stdout)));
+    }
+    let message = match text(&output.stderr) {
+        nothing if nothing.is_empty() => text(&output.stdout),
+        message => message,
+    };
+    Ok((
+        code,
+        complaint(program, &output.status.to_string(), &message),
+    ))
+}
+
+/// What a program that failed said, in one line.
+pub(super) fn complaint(program: &str, ended: &str, message: &str) -> String {
+    let mut message = message.trim().replace('\n', " ");
+    node_io::truncate(&mut message, MAX_COMPLAINT_BYTES);
+    let about = format!("{program}: ");
+    let message = message.strip_prefix(&about).unwrap_or(&message);
+    match message {
+        "" => format!("{program}: {ended}"),
+        message => format!("{program}: {message}"),
+    }
+}
+
+fn missing(program: &str) -> Status {
+    let row = PACKAGES.iter().find(|(name, ..)| *name == program);
+    let fix = row.map_or(String::new(), |(_, debian, others)| {
+        match debian == others {
+            true => format!("; install the package {debian}"),
+            false => {
+                format!("; install the package {debian} (Debian, Ubuntu) or {others} (others)")
+            }
+        }
+    });
+    Status::failed_precondition(format!("{program} is missing on this node{fix}"))
+}
+
+/// Does what may take a while away from the threads that must not wait.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+}
+
+/// A path as programs take it.
+pub(super) fn text(path: &Path) -> Result<&str> {
+    let message = || Status::invalid_argument(format!("{}: not UTF-8", path.display()));
+    path.to_str().ok_or_else(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_missing_is_named_with_what_brings_it() {
+        let check = |program: &str, expect: &str| {
+            let message = missing(program);
+            assert_eq!(message.message(), expect);
+            assert_eq!(message.code(), tonic::Code::FailedPrecondition);
+        };
+        check(
+            "mkfs.ext4",
+            "mkfs.ext4 is missing on this node; install the package e2fsprogs",
+        );
+        check(
+            "mount.nfs",
+            "mount.nfs is missing on this node; install the package nfs-common (Debian, Ubuntu) or nfs-utils (others)",
+        );
+    }
+
+    #[test]
+    fn a_complaint_is_one_line_that_names_the_program_once() {
+        let check = |message: &str, expect: &str| {
+            assert_eq!(complaint("mount", "exit status: 32", message), expect);
+        };
+        check("mount: /x: busy.\n", "mount: /x: busy.");
+        check("one\ntwo", "mount: one two");
+        check("", "mount: exit status: 32");
+    }
+}
