@@ -1,0 +1,21 @@
+//! component-helpers: rules that the control plane and the node must apply alike, as pure functions.
+//!
+//! Quantities, Go's durations, cron schedules, the operators of selectors, a pod's requests, limits and QoS class. The API
+//! server's crates wait for this one to compile, so it does not depend on `k8s-openapi`: `corev1-helpers` has what needs those types.
+//!
+//! Upstream: `staging/src/k8s.io/component-helpers`.
+
+mod cron;
+mod duration;
+mod operator;
+mod qos;
+mod quantity;
+mod quote;
+pub mod resource;
+
+pub use cron::{Schedule, ScheduleError, is_time_zone};
+pub use duration::{DurationError, format_duration, parse_duration, parse_strfmt_duration};
+pub use operator::Operator;
+pub use qos::{QosClass, compute_pod_qos, pod_qos};
+pub use quantity::{Quantity, QuantityError, QuantityFormat, canonical_quantity};
+pub use quote::go_quote;

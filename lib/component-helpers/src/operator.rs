@@ -1,0 +1,102 @@
+//! The operators of label selectors, node selectors and quota scopes, and when each matches.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/labels`.
+
+/// How a requirement relates its key and values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Operator {
+    In,
+    NotIn,
+    Equals,
+    DoubleEquals,
+    NotEquals,
+    Exists,
+    DoesNotExist,
+    GreaterThan,
+    LessThan,
+}
+
+impl Operator {
+    /// By its name in a `LabelSelectorRequirement`.
+    pub fn of_label_selector(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            _ => None,
+        }
+    }
+
+    /// By its name in a `NodeSelectorRequirement`.
+    pub fn of_node_selector(name: &str) -> Option<Self> {
+        match name {
+            "Gt" => Some(Self::GreaterThan),
+            "Lt" => Some(Self::LessThan),
+            _ => Self::of_label_selector(name),
+        }
+    }
+
+    /// Whether a label's value matches. An absent label matches the negative operators.
+    #[inline]
+    pub fn matches<'v>(
+        self,
+        label: Option<&str>,
+        values: impl IntoIterator<Item = &'v str>,
+    ) -> bool {
+        let mut values = values.into_iter();
+        match self {
+            Self::In | Self::Equals | Self::DoubleEquals => {
+                label.is_some_and(|label| values.any(|value| value == label))
+            }
+            Self::NotIn | Self::NotEquals => {
+                label.is_none_or(|label| values.all(|value| value != label))
+            }
+            Self::Exists => label.is_some(),
+            Self::DoesNotExist => label.is_none(),
+            Self::GreaterThan => {
+                integers(label, values).is_some_and(|(label, bound)| label > bound)
+            }
+            Self::LessThan => integers(label, values).is_some_and(|(label, bound)| label < bound),
+        }
+    }
+}
+
+/// The label and the only value, if both are integers.
+fn integers<'v>(
+    label: Option<&str>,
+    mut values: impl Iterator<Item = &'v str>,
+) -> Option<(i64, i64)> {
+    let bound = values.next().filter(|_| values.next().is_none())?;
+    Some((label?.parse().ok()?, bound.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operators_match_as_upstream() {
+        let table: [(&str, Option<&str>, &[&str], bool); 13] = [
+            ("In", Some("a"), &["b", "a"], true),
+            ("In", None, &[""], false),
+            ("NotIn", Some("a"), &["b", "a"], false),
+            ("NotIn", Some("c"), &["b", "a"], true),
+            ("NotIn", None, &["a"], true),
+            ("Exists", Some(""), &[], true),
+            ("DoesNotExist", Some(""), &[], false),
+            ("Gt", Some("10"), &["9"], true),
+            ("Gt", Some("9"), &["9"], false),
+            ("Gt", Some("10"), &["9", "8"], false),
+            ("Lt", Some("-1"), &["0"], true),
+            ("Lt", Some("x"), &["1"], false),
+            ("Lt", None, &["1"], false),
+        ];
+        for (name, label, values, expected) in table {
+            let operator = Operator::of_node_selector(name).expect("an operator");
+            let found = operator.matches(label, values.iter().copied());
+            assert_eq!(found, expected, "{label:?} {name} {values:?}");
+        }
+        assert_eq!(Operator::of_label_selector("Gt"), None);
+    }
+}

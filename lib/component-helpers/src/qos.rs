@@ -1,0 +1,100 @@
+//! A pod's quality of service class, by which a node decides whom to take memory from first.
+//!
+//! Upstream: `pkg/apis/core/v1/helper/qos`.
+
+use crate::Quantity;
+use crate::resource::{Field, PodView, ResourceList};
+
+/// The resources that decide the class.
+const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
+
+/// `status.qosClass`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QosClass {
+    Guaranteed,
+    Burstable,
+    BestEffort,
+}
+
+impl QosClass {
+    /// Its name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Guaranteed => "Guaranteed",
+            Self::Burstable => "Burstable",
+            Self::BestEffort => "BestEffort",
+        }
+    }
+}
+
+/// The class in the pod's status, else the computed one.
+pub fn pod_qos(pod: &impl PodView) -> QosClass {
+    match pod.qos_class() {
+        None | Some("") => compute_pod_qos(pod),
+        Some("Guaranteed") => QosClass::Guaranteed,
+        Some("Burstable") => QosClass::Burstable,
+        Some(_) => QosClass::BestEffort,
+    }
+}
+
+/// By the pod-level resources, else by those of the containers: a pod is Guaranteed if it requests all that it may use.
+pub fn compute_pod_qos(pod: &impl PodView) -> QosClass {
+    let (requests, _) = sums(pod, Field::Requests);
+    let (limits, all_limited) = sums(pod, Field::Limits);
+    if requests.iter().chain(&limits).all(|sum| sum.is_zero()) {
+        QosClass::BestEffort
+    } else if all_limited && requests == limits {
+        QosClass::Guaranteed
+    } else {
+        QosClass::Burstable
+    }
+}
+
+/// The sums of the positive amounts, and whether none was missing.
+fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
+    let (mut sums, mut complete) = ([Quantity::ZERO; 2], true);
+    let mut count = |list: ResourceList| {
+        for (sum, name) in sums.iter_mut().zip(QOS_RESOURCES) {
+            match list.get(name).filter(|amount| amount.sign() > 0) {
+                Some(amount) => *sum = *sum + *amount,
+                None => complete = false,
+            }
+        }
+    };
+    match pod.pod_level(field) {
+        Some(list) => count(list),
+        None => pod
+            .containers(field)
+            .for_each(|container| count(container.list)),
+    }
+    (sums, complete)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn requests_and_limits_decide() {
+        let of = |resources: Value| {
+            compute_pod_qos(&json!({"spec": {"containers": [{"resources": resources}]}})).as_str()
+        };
+        let both = json!({"cpu": "1", "memory": "1Gi"});
+        assert_eq!(of(json!({})), "BestEffort");
+        assert_eq!(of(json!({"requests": {"cpu": "1"}})), "Burstable");
+        assert_eq!(of(json!({"requests": both, "limits": both})), "Guaranteed");
+        let whole = json!({"spec": {"resources": {"requests": both, "limits": both}, "containers": [{"name": "c"}]}});
+        assert_eq!(compute_pod_qos(&whole).as_str(), "Guaranteed");
+    }
+
+    #[test]
+    fn the_status_counts_first_and_then_pod_level_resources_even_if_empty() {
+        let containers = json!([{"resources": {"requests": {"cpu": "1"}}}]);
+        let mut pod = json!({"spec": {"resources": {}, "containers": containers}});
+        assert_eq!(pod_qos(&pod), QosClass::BestEffort);
+        pod["status"] = json!({"qosClass": "Burstable"});
+        assert_eq!(pod_qos(&pod), QosClass::Burstable);
+    }
+}

@@ -1,0 +1,31 @@
+//! Label selectors as objects carry them.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1/helpers.go`.
+
+use std::collections::BTreeMap;
+
+use component_helpers::Operator;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+/// `metadata.labels`.
+pub type Labels = BTreeMap<String, String>;
+
+/// Whether every label of `required` is among `labels`, with the same value.
+pub fn has_labels(required: &Labels, labels: &Labels) -> bool {
+    let mut required = required.iter();
+    required.all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// No selector matches nothing; an empty one matches everything.
+pub fn selector_matches(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
+    let Some(selector) = selector else {
+        return false;
+    };
+    let required = selector.match_labels.as_ref();
+    required.is_none_or(|required| has_labels(required, labels))
+        && selector.match_expressions.iter().flatten().all(|r| {
+            let label = labels.get(&r.key).map(String::as_str);
+            let values = r.values.iter().flatten().map(String::as_str);
+            Operator::of_label_selector(&r.operator).is_some_and(|o| o.matches(label, values))
+        })
+}

@@ -1,0 +1,19 @@
+//! corev1-helpers: which nodes, taints and labels match a pod, and `component-helpers` for the types of `k8s-openapi`.
+//!
+//! Pure. The scheduler, the controllers and the node all decide by these functions.
+//!
+//! Upstream: `staging/src/k8s.io/component-helpers/scheduling/corev1`.
+
+mod labels;
+mod node_affinity;
+mod pod;
+pub mod quantity;
+mod tolerations;
+
+pub use labels::{Labels, has_labels, selector_matches};
+pub use node_affinity::{
+    node_selector_matches, node_term_matches, pod_matches_node, required_node_affinity,
+    required_node_affinity_matches, selector_matches_node,
+};
+pub use pod::{TypedPod, is_sidecar};
+pub use tolerations::{pod_tolerates, tolerates, tolerates_any, toleration_seconds};

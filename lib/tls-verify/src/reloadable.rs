@@ -1,0 +1,75 @@
+//! Verifies servers by CAs that are replaced while connections are made, as in a CA rotation.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+/// Accepts the certificates that the current CAs have signed. Clones share the CAs.
+#[derive(Clone, Debug)]
+pub struct ReloadableCaVerifier(Arc<ArcSwap<WebPkiServerVerifier>>);
+
+impl ReloadableCaVerifier {
+    pub fn new(cas: &[CertificateDer<'_>]) -> Result<Self, rustls::Error> {
+        Ok(Self(Arc::new(ArcSwap::new(server_verifier(cas)?))))
+    }
+
+    /// New connections are verified by these.
+    pub fn replace(&self, cas: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+        self.0.store(server_verifier(cas)?);
+        Ok(())
+    }
+}
+
+fn server_verifier(cas: &[CertificateDer<'_>]) -> Result<Arc<WebPkiServerVerifier>, rustls::Error> {
+    let mut roots = RootCertStore::empty();
+    for ca in cas {
+        roots.add(ca.clone().into_owned())?;
+    }
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+        .build()
+        .map_err(|e| rustls::Error::General(e.to_string()))
+}
+
+impl ServerCertVerifier for ReloadableCaVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let current = self.0.load();
+        current.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let current = self.0.load();
+        current.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let current = self.0.load();
+        current.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.load().supported_verify_schemes()
+    }
+}

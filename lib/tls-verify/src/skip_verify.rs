@@ -1,0 +1,87 @@
+//! Go's `InsecureSkipVerify`: for probes, the proxy to pods, and an APIService with `insecureSkipTLSVerify`.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
+};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+
+/// Accepts any server certificate.
+#[derive(Debug)]
+pub struct SkipVerify {
+    algorithms: WebPkiSupportedAlgorithms,
+    skip_signature: bool,
+}
+
+impl SkipVerify {
+    /// The server must still prove that it has the certificate's key.
+    pub fn certificate() -> Self {
+        Self {
+            algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
+            skip_signature: false,
+        }
+    }
+
+    /// Does not even parse the certificate: servers use some that rustls cannot (version 1, unknown extensions), and a key that
+    /// is not verified proves nothing.
+    pub fn certificate_and_signature() -> Self {
+        Self {
+            skip_signature: true,
+            ..Self::certificate()
+        }
+    }
+
+    /// A client with this verifier and no certificate of its own.
+    pub fn client_config(self) -> ClientConfig {
+        ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
+            .with_no_client_auth()
+    }
+}
+
+impl ServerCertVerifier for SkipVerify {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.skip_signature {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.skip_signature {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
