@@ -1,4 +1,4 @@
-//! The boundary to the API server: one request in, one answer out, and a stream of changes per resource.
+//! The boundary to the API server: one request in, one response out, and a stream of changes per resource.
 //!
 //! The API server implements [`Backend`]; everything else in the control plane only calls it.
 
@@ -59,7 +59,7 @@ pub struct Call {
     /// Media type of the body; only a patch needs one other than `application/json`.
     pub content_type: &'static str,
     pub body: Bytes,
-    /// The term of leadership that the writer acts under; the store refuses the write when it has ended.
+    /// The term of leadership that the writer acts under; the store rejects the write when it has ended.
     pub fence: Option<Bytes>,
 }
 
@@ -82,7 +82,7 @@ pub type WatchStream = Pin<Box<dyn Stream<Item = RawEvent> + Send>>;
 /// The API server, as its neighbours in the process see it.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// Runs the whole pipeline; answers the JSON body, or the `Status` that a client would have got.
+    /// Runs the whole pipeline; returns the JSON body, or the `Status` that a client would have got.
     async fn call(&self, call: Call) -> Result<Bytes, Status>;
 
     /// All objects of a resource, then every change. Trusted: not authorized, meant for shared informers.

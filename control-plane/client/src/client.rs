@@ -1,4 +1,6 @@
 //! Typed calls over a [`Backend`]: the verbs of the API for any `k8s-openapi` type.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/gentype`.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -108,7 +110,7 @@ impl Client {
         }
     }
 
-    /// Every write of the answered client is refused once the term of leadership behind `fence` has ended.
+    /// Every write of the answered client is rejected once the term of leadership behind `fence` has ended.
     pub fn fenced(&self, fence: Option<Bytes>) -> Self {
         Self {
             fence,
@@ -209,7 +211,7 @@ impl Client {
         .map(drop)
     }
 
-    /// Posts to a subresource such as `binding`, `eviction` or `approval`; answers the raw object.
+    /// Posts to a subresource such as `binding`, `eviction` or `approval`; returns the raw object.
     pub async fn create_subresource<K: Kind>(
         &self,
         namespace: Option<&str>,
@@ -217,11 +219,11 @@ impl Client {
         subresource: &str,
         body: &Value,
     ) -> Result<Value, Status> {
-        let answer = self.post::<K>(namespace, name, subresource, body).await?;
-        serde_json::from_slice(&answer).map_err(|e| Status::internal_error(e.to_string()))
+        let response = self.post::<K>(namespace, name, subresource, body).await?;
+        serde_json::from_slice(&response).map_err(|e| Status::internal_error(e.to_string()))
     }
 
-    /// Posts to the collection (without a name) or to a subresource, and does not parse the answer.
+    /// Posts to the collection (without a name) or to a subresource, and does not parse the response.
     pub async fn post<K: Kind>(
         &self,
         namespace: Option<&str>,

@@ -2,6 +2,8 @@
 //!
 //! Repeats of the same event raise its count instead of making a new object. Recording never waits and never fails the
 //! caller: events are sent by one task, and new ones are dropped when the API is slower than they come.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/record`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -120,7 +122,7 @@ impl EventRecorder {
         reason: &str,
         message: impl Into<String>,
     ) {
-        let Ok(place) = self.sender.try_reserve() else {
+        let Ok(permit) = self.sender.try_reserve() else {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
             if dropped % QUEUE_LIMIT == 1 {
                 tracing::warn!(
@@ -140,7 +142,7 @@ impl EventRecorder {
             reason: reason.into(),
             message: message.into(),
         };
-        place.send(Occurrence {
+        permit.send(Occurrence {
             identity,
             regarding,
             at: Timestamp::now(),
@@ -159,7 +161,7 @@ async fn send_all(
             remembered.clear();
         }
         if let Err(status) = send(&client, component, &mut remembered, occurrence).await {
-            tracing::debug!(%status, component, "event not recorded");
+            tracing::debug!(%status, component, "failed to record an event");
         }
     }
 }
@@ -190,7 +192,7 @@ async fn send(
             .await
         {
             Err(status) if status.is_not_found() => {}
-            answer => return answer.map(drop),
+            response => return response.map(drop),
         }
     }
     let name = format!("{}.{:x}", identity.name, at.as_nanosecond());

@@ -5,6 +5,8 @@
 //! an update without them keeps those that are stored.
 //!
 //! A watch that ends is restarted, and an event handler that panics stops no other; both show in [`Informers::health`].
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/cache`.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -204,7 +206,7 @@ impl<K: Kind> Informer<K> {
     }
 
     /// Calls `callback` for every object that is there and for every change from now on, in order. It runs in the
-    /// stream's task, so it only takes note (puts a key into a queue) and returns.
+    /// stream's task, so it only puts a key into a queue and returns.
     pub fn on_change(&self, callback: impl Fn(&Change<K>) + Send + Sync + 'static) {
         // Under the callbacks' lock no change is delivered, so none is missed between the replay and the registration.
         let mut callbacks = self.0.callbacks.write();
@@ -261,7 +263,7 @@ impl<K: Kind> Informer<K> {
 
     /// Runs until it is aborted.
     async fn run(self, backend: Arc<dyn Backend>, only: Option<&'static str>, check: Check) {
-        let _end = Silence(self.clone());
+        let _end = ClearCallbacksOnDrop(self.clone());
         let watch = || self.clone().watch(backend.clone(), only);
         check.supervise(CancellationToken::new(), watch).await;
     }
@@ -304,9 +306,9 @@ impl<K: Kind> Informer<K> {
 
 /// Forgets the callbacks when the stream ends: they hold those whom they serve, and these hold informers, so that neither
 /// would ever be dropped.
-struct Silence<K>(Informer<K>);
+struct ClearCallbacksOnDrop<K>(Informer<K>);
 
-impl<K> Drop for Silence<K> {
+impl<K> Drop for ClearCallbacksOnDrop<K> {
     fn drop(&mut self) {
         // What they hold is dropped without the lock.
         let callbacks = std::mem::take(&mut *self.0.0.callbacks.write());
@@ -338,7 +340,9 @@ impl<K> State<K> {
 
 fn parse<K: Kind>(json: &[u8]) -> Option<K> {
     read(json)
-        .inspect_err(|error| tracing::error!(kind = K::KIND, %error, "an object in the store cannot be read"))
+        .inspect_err(
+            |error| tracing::error!(kind = K::KIND, %error, "informer failed to decode an object"),
+        )
         .ok()
 }
 
@@ -409,7 +413,7 @@ impl Informers {
         }
     }
 
-    /// Ends every stream; the informers keep their last state, and forget whom to tell.
+    /// Ends every stream; the informers keep their last state, and drop their callbacks.
     pub fn stop(&self) {
         self.tasks.lock().abort_all();
     }
@@ -439,7 +443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_was_told_of_changes_goes_with_the_streams() {
+    async fn callbacks_are_dropped_with_the_streams() {
         let informers = Informers::new(Arc::new(Still));
         let listener = Arc::new(informers.get::<Node>());
         let known = Arc::downgrade(&listener);

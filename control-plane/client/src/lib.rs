@@ -3,18 +3,23 @@
 //! They are clients like any other: every call names its user and goes through the API server's whole pipeline
 //! (authorization, admission, validation), only without HTTP. This crate holds the boundary ([`Backend`]), typed calls
 //! over it ([`Client`]), shared informers ([`Informer`]), the work queue ([`WorkQueue`]) and the event recorder
-//! ([`EventRecorder`]). What several of these parts must decide alike stands here too, pure: [`terms`] (which labels, nodes and
-//! taints match) and [`storage`] (which volume suits which claim). It does not know the API server's code, the store, or any controller.
+//! ([`EventRecorder`]). What several of these parts must decide alike stands here too, pure:
+//! [`storage`] (which volume suits which claim). It does not know the API server's code, the store, or any controller.
+//!
+//! Upstream: `staging/src/k8s.io/client-go`.
 
 mod backend;
 mod client;
 mod events;
+#[doc(hidden)]
+pub mod fake;
 mod informer;
+mod memoized;
 mod panics;
 mod queue;
 mod read;
+mod reader;
 pub mod storage;
-pub mod terms;
 
 pub use backend::{Backend, Call, RawEvent, User, Verb, WatchStream};
 pub use client::{
@@ -23,5 +28,7 @@ pub use client::{
 };
 pub use events::{EventRecorder, EventType};
 pub use informer::{Change, Informer, Informers, ObjectKey};
+pub use memoized::Memoized;
 pub use panics::Panics;
 pub use queue::WorkQueue;
+pub use reader::ObjectReader;

@@ -1,5 +1,7 @@
 //! A work queue of keys, as in client-go: a key waits at most once, is never worked on twice at the same time, may be
 //! added with a delay, and backs off by itself while it keeps failing.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/util/workqueue`.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};

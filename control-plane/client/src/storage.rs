@@ -2,6 +2,8 @@
 //!
 //! The binder decides by it for claims that bind at once, the scheduler for those that wait for a pod, so that both mean the
 //! same. It knows no informer and writes nothing.
+//!
+//! Upstream: `staging/src/k8s.io/component-helpers/storage/volume`.
 
 mod names;
 mod pods;
@@ -10,17 +12,17 @@ mod suitable;
 use std::collections::BTreeMap;
 
 use api_machinery::Quantity;
+use corev1_helpers::node_selector_matches;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::ObjectKey;
-use crate::terms::node_term_matches;
 
 pub use names::*;
 pub use pods::{BY_CLAIM, claim_keys, claim_names, is_made_for};
-pub use suitable::{Misfit, Suitable, fit, is_of_same_mode, suitable};
+pub use suitable::{MatchingVolumes, VolumeMismatch, fit, is_of_same_mode, suitable};
 
 /// The annotation's value, where the object has it.
 pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
@@ -127,10 +129,7 @@ pub fn claim_key(volume: &PersistentVolume) -> Option<ObjectKey> {
 pub fn is_reachable(volume: &PersistentVolume, node_labels: &BTreeMap<String, String>) -> bool {
     let affinity = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required.as_ref());
-    required.is_none_or(|selector| {
-        let mut terms = selector.node_selector_terms.iter();
-        terms.any(|term| node_term_matches(term, "", node_labels))
-    })
+    required.is_none_or(|selector| node_selector_matches(selector, "", node_labels))
 }
 
 /// The volume as it is to be written, so that it belongs to the claim; nothing where it does already.

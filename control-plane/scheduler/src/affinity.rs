@@ -1,4 +1,6 @@
 //! Terms of pod affinity and anti-affinity, prepared.
+//!
+//! Upstream: `pkg/scheduler/framework/types.go`.
 
 use std::collections::BTreeSet;
 
@@ -76,15 +78,15 @@ impl Scope {
     }
 }
 
-/// What pods that run already wish of others.
+/// A weighted affinity term of a pod on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Wish {
+pub struct WeightedTerm {
     pub term: Term,
     /// How much it counts; negative where they want to be apart. None for what they required themselves.
     pub weight: Option<i64>,
 }
 
-impl Selects for Wish {
+impl Selects for WeightedTerm {
     fn selector(&self) -> &Selector {
         &self.term.selector
     }

@@ -1,4 +1,6 @@
 //! Settings of plugins, with upstream's defaults. Each profile has its own.
+//!
+//! Upstream: `pkg/scheduler/apis/config/types_pluginargs.go`.
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use k8s_openapi::api::core::v1::NodeAffinity;
 use crate::resources::ResourceName;
 use crate::spread::Constraint;
 
-/// What the plugins of one profile are told.
+/// The plugin arguments of one profile.
 #[derive(Clone, Debug)]
 pub struct Args {
     pub node_affinity: NodeAffinityArgs,

@@ -1,4 +1,6 @@
-//! From the decision to the binding: the reservations' tasks, the write, and the way back where one of them fails.
+//! From the decision to the binding: the reservations' tasks, the write, and the rollback where one of them fails.
+//!
+//! Upstream: `pkg/scheduler/schedule_one.go`.
 
 use std::sync::Arc;
 
@@ -9,12 +11,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::changes::{is_terminal, node_of};
-use crate::framework::{Effects, Task};
+use crate::cluster_events::ClusterEvents;
+use crate::framework::{Handle, Task};
 use crate::pod_info::PodInfo;
 use crate::profile::DEFAULT_NAME;
 use crate::queue::Waiting;
 use crate::scheduler::Shared;
-use crate::wakes::Wakes;
 
 impl Shared {
     /// Binds the pod once all `tasks` are done. While they run, the permit is free for others.
@@ -30,7 +32,7 @@ impl Shared {
             match self.prepare(&waiting.pod, tasks).await {
                 Ok(()) => {}
                 Err(Some(message)) => return self.failed(waiting, &node, message).await,
-                Err(None) => return self.take_back(&waiting.pod, &node),
+                Err(None) => return self.forget_pod(&waiting.pod, &node),
             }
             let again = self.bindings.clone().acquire_owned().await;
             permit = again.expect("never closed");
@@ -47,10 +49,10 @@ impl Shared {
     ) -> Result<(), Option<String>> {
         let end = self.term.child_token();
         self.ends.lock().insert(pod.uid.clone(), end.clone());
-        let effects = self.effects_for(pod);
+        let handle = self.handle_for(pod);
         let run = async {
             for (name, task) in tasks {
-                let done = task(effects.clone()).await;
+                let done = task(handle.clone()).await;
                 done.map_err(|why| format!("running PreBind plugin \"{name}\": {why}"))?;
             }
             Ok::<(), String>(())
@@ -65,10 +67,10 @@ impl Shared {
     }
 
     /// What is used for this pod.
-    pub fn effects_for(&self, pod: &PodInfo) -> &Effects {
+    pub fn handle_for(&self, pod: &PodInfo) -> &Handle {
         let name = pod.spec().and_then(|s| s.scheduler_name.as_deref());
         let own = self.by_profile.get(name.unwrap_or(DEFAULT_NAME));
-        own.unwrap_or(&self.effects)
+        own.unwrap_or(&self.handle)
     }
 
     async fn write_binding(&self, waiting: Waiting, node: &str) {
@@ -86,22 +88,22 @@ impl Shared {
                 ..ObjectReference::default()
             },
         };
-        let answer = self
-            .effects
+        let response = self
+            .handle
             .client
             .post::<Pod>(pod.key.namespace(), &pod.key.name, "binding", &binding)
             .await;
-        match answer {
+        match response {
             Ok(_) => {
                 let message = format!("Successfully assigned {} to {node}", pod.key);
-                self.effects_for(pod).recorder.record(
+                self.handle_for(pod).recorder.record(
                     &pod.pod,
                     EventType::Normal,
                     "Scheduled",
                     message,
                 );
             }
-            // Deleted or bound by someone else, which the informer tells. If neither is so, it is tried again.
+            // Deleted or bound by someone else, which the informer reports. If neither is so, it is tried again.
             Err(status) if status.is_not_found() || status.is_conflict() => {
                 self.try_again(waiting, node);
             }
@@ -113,7 +115,7 @@ impl Shared {
     }
 
     /// The pod is not on the node that was chosen for it.
-    fn take_back(&self, pod: &PodInfo, node: &str) {
+    fn forget_pod(&self, pod: &PodInfo, node: &str) {
         self.change(|state| {
             state.forget(pod, node);
             // Somebody else may have bound it meanwhile.
@@ -122,23 +124,24 @@ impl Shared {
                 && let Some(node) = node_of(&now)
             {
                 let info = Arc::new(PodInfo::new(now.clone()));
-                state.cluster.place(info, node);
+                state.cluster.add_pod(info, node);
             }
-            Wakes::POD_GONE.or(Wakes::STORAGE)
+            ClusterEvents::POD_DELETED.or(ClusterEvents::STORAGE)
         });
     }
 
-    /// Something went wrong after the decision: users are told, and the pod is tried again.
+    /// Something went wrong after the decision: it is reported, and the pod is tried again.
     async fn failed(&self, waiting: Waiting, node: &str, message: String) {
-        tracing::debug!(pod = %waiting.pod.key, node, "{message}");
+        tracing::debug!(pod = %waiting.pod.key, node, "failed to bind the pod: {message}");
         if let Some(pod) = self.try_again(waiting, node) {
-            self.tell(&pod, "SchedulerError", message, Some("")).await;
+            self.record_failure(&pod, "SchedulerError", message, Some(""))
+                .await;
         }
     }
 
     /// Takes the pod back into the queue, as it is now; none if it does not wait any more.
     fn try_again(&self, mut waiting: Waiting, node: &str) -> Option<Arc<PodInfo>> {
-        self.take_back(&waiting.pod, node);
+        self.forget_pod(&waiting.pod, node);
         let mut state = self.state.lock();
         let now = self.still_waiting(&waiting.pod)?;
         let pod = Arc::new(PodInfo::new(now));

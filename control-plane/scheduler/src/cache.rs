@@ -1,6 +1,8 @@
 //! The cluster as the scheduler believes it to be: nodes, pods on them, and pods just placed but not yet confirmed.
 //!
 //! Pure bookkeeping without I/O; the scheduler feeds it from informers and asks it for decisions.
+//!
+//! Upstream: `pkg/scheduler/backend/cache`.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -9,17 +11,17 @@ use std::sync::Arc;
 use api_client::ObjectKey;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::affinity::{Scope, Term, Wish};
+use crate::affinity::{Scope, Term, WeightedTerm};
+use crate::cluster_events::ClusterEvents;
 use crate::images::Images;
+use crate::indexes::{Group, Indexes};
 use crate::namespaces::Namespaces;
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
-use crate::preemption::{Budgets, Nominated, Priorities};
+use crate::preemption::{Budgets, Nominator, Priorities};
 use crate::selections::Counts;
 use crate::storage::Storage;
 use crate::topology::{NodeId, Topology};
-use crate::views::{Group, Views};
-use crate::wakes::Wakes;
 use crate::workloads::Workloads;
 
 /// A pod and the name of the node that it is counted on.
@@ -32,11 +34,11 @@ pub struct Cluster {
     by_name: HashMap<String, usize>,
     /// Nodes that do not exist (any more, or yet) but have pods.
     lost: HashMap<String, NodeInfo>,
-    /// Places in `nodes` in the order in which they are looked at; empty when nodes have come, gone or moved since.
+    /// Indexes into `nodes` in the order in which they are looked at; empty when nodes have come, gone or moved since.
     order: Vec<usize>,
     /// Where each pod is counted, by namespace and name.
     placed: HashMap<String, HashMap<String, Placed>>,
-    views: RefCell<Views>,
+    indexes: RefCell<Indexes>,
     free_ids: Vec<NodeId>,
     next_id: NodeId,
     /// Counts changes of nodes.
@@ -45,11 +47,11 @@ pub struct Cluster {
     pub namespaces: Namespaces,
     pub workloads: Workloads,
     pub storage: Storage,
-    pub nominated: Nominated,
+    pub nominated: Nominator,
     pub budgets: Budgets,
     pub priorities: Priorities,
     /// Waiting pods that the change in progress may help, and only these, with what happened.
-    pub woken: Vec<(ObjectKey, Wakes)>,
+    pub woken: Vec<(ObjectKey, ClusterEvents)>,
 }
 
 impl Cluster {
@@ -57,24 +59,24 @@ impl Cluster {
         self.nodes.iter()
     }
 
-    /// Settles the order in which nodes are looked at: zone after zone has its turn.
+    /// Settles the order in which nodes are looked at: round-robin over the zones.
     pub fn arrange(&mut self) {
         if self.order.len() == self.nodes.len() {
             return;
         }
         let mut zones = HashMap::<_, usize>::new();
-        let mut turns: Vec<(usize, usize)> = Vec::with_capacity(self.nodes.len());
+        let mut rounds: Vec<(usize, usize)> = Vec::with_capacity(self.nodes.len());
         for (at, node) in self.nodes.iter().enumerate() {
             let labels = node.labels();
             let label = |key: &str| labels.get(key).map(String::as_str);
             let region = label("topology.kubernetes.io/region");
             let zone = label("topology.kubernetes.io/zone");
-            let turn = zones.entry((region, zone)).or_default();
-            turns.push((*turn, at));
-            *turn += 1;
+            let round = zones.entry((region, zone)).or_default();
+            rounds.push((*round, at));
+            *round += 1;
         }
-        turns.sort_unstable();
-        self.order = turns.into_iter().map(|(_, at)| at).collect();
+        rounds.sort_unstable();
+        self.order = rounds.into_iter().map(|(_, at)| at).collect();
     }
 
     /// All nodes, in an order that begins with another one for another `start`.
@@ -107,8 +109,8 @@ impl Cluster {
 
     /// The domains of a label.
     pub fn topology(&self, key: &str) -> Arc<Topology> {
-        let mut views = self.views.borrow_mut();
-        if let Some(topology) = views.topologies.get(key) {
+        let mut indexes = self.indexes.borrow_mut();
+        if let Some(topology) = indexes.topologies.get(key) {
             return topology.clone();
         }
         let mut topology = Topology::default();
@@ -116,14 +118,14 @@ impl Cluster {
             topology.set(node.id, node.labels().get(key).map(String::as_str));
         }
         let topology = Arc::new(topology);
-        views.remember_topology(key, topology.clone());
+        indexes.remember_topology(key, topology.clone());
         topology
     }
 
     /// How many pods of the group each node has.
     pub fn counts(&self, group: &Group) -> Arc<Counts> {
-        let mut views = self.views.borrow_mut();
-        if let Some(counts) = views.groups.get(group) {
+        let mut indexes = self.indexes.borrow_mut();
+        if let Some(counts) = indexes.groups.get(group) {
             return counts;
         }
         let mut counts = Counts::default();
@@ -142,26 +144,27 @@ impl Cluster {
             }
         }
         let counts = Arc::new(counts);
-        views.remember_group(group.clone(), counts.clone());
+        indexes.remember_group(group.clone(), counts.clone());
         counts
     }
 
     /// Required anti-affinity of pods on nodes that keeps this pod away, with the nodes that have such pods.
     pub fn against(&self, pod: &PodInfo) -> Vec<(Term, Arc<Counts>)> {
-        let views = self.views.borrow();
-        let terms = views.apart.candidates(pod.labels());
+        let indexes = self.indexes.borrow();
+        let terms = indexes.anti_affinity.candidates(pod.labels());
         let terms = terms.filter(|(term, _)| term.selects(pod, &self.namespaces));
         terms
             .map(|(t, counts)| (t.clone(), counts.clone()))
             .collect()
     }
 
-    /// What else pods on nodes wish about this pod.
-    pub fn wishes(&self, pod: &PodInfo) -> Vec<(Wish, Arc<Counts>)> {
-        let views = self.views.borrow();
-        let wishes = views.wishes.candidates(pod.labels());
-        let wishes = wishes.filter(|(wish, _)| wish.term.selects(pod, &self.namespaces));
-        wishes
+    /// The weighted terms of pods on nodes that select this pod.
+    pub fn weighted_terms(&self, pod: &PodInfo) -> Vec<(WeightedTerm, Arc<Counts>)> {
+        let indexes = self.indexes.borrow();
+        let weighted_terms = indexes.weighted_terms.candidates(pod.labels());
+        let weighted_terms =
+            weighted_terms.filter(|(weighted, _)| weighted.term.selects(pod, &self.namespaces));
+        weighted_terms
             .map(|(w, counts)| (w.clone(), counts.clone()))
             .collect()
     }
@@ -189,8 +192,8 @@ impl Cluster {
         let labels = &node.metadata.labels;
         if old.as_ref().is_none_or(|o| o.metadata.labels != *labels) {
             self.order.clear();
-            let mut views = self.views.borrow_mut();
-            views.set_labels(info.id, labels.as_ref());
+            let mut indexes = self.indexes.borrow_mut();
+            indexes.set_labels(info.id, labels.as_ref());
         }
         self.images.change(info.id, old.as_deref(), Some(&node));
         info.set_node(node);
@@ -216,7 +219,7 @@ impl Cluster {
         if let Some(moved) = self.nodes.get(at) {
             self.by_name.insert(moved.name.clone(), at);
         }
-        self.views.borrow_mut().set_labels(info.id, None);
+        self.indexes.borrow_mut().set_labels(info.id, None);
         self.images.change(info.id, info.node.as_deref(), None);
         if info.pods.is_empty() {
             self.free_ids.push(info.id);
@@ -227,7 +230,7 @@ impl Cluster {
     }
 
     /// Counts the pod on its node; moves it if it was counted elsewhere.
-    pub fn place(&mut self, pod: Arc<PodInfo>, node: &str) {
+    pub fn add_pod(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.remove_pod(&pod.key);
         if self.id_of(node).is_none() {
             let info = self.new_node(node);
@@ -235,19 +238,19 @@ impl Cluster {
         }
         let there = self.placed.entry(pod.key.namespace.clone()).or_default();
         there.insert(pod.key.name.clone(), (pod.clone(), node.to_owned()));
-        self.storage.place(&pod, node);
+        self.storage.add_pod(&pod, node);
         self.priorities.add(pod.priority);
         self.version += 1;
         let info = match self.by_name.get(node) {
             Some(at) => &mut self.nodes[*at],
             None => self.lost.get_mut(node).expect("made above"),
         };
-        self.views.borrow_mut().count(&pod, info.id, 1);
+        self.indexes.borrow_mut().count(&pod, info.id, 1);
         info.add_pod(pod);
         info.version = self.version;
     }
 
-    /// Answers whether the pod was counted anywhere.
+    /// Returns whether the pod was counted anywhere.
     pub fn remove_pod(&mut self, key: &ObjectKey) -> bool {
         let Some(there) = self.placed.get_mut(&key.namespace) else {
             return false;
@@ -267,7 +270,7 @@ impl Cluster {
         };
         info.remove_pod(key);
         info.version = self.version;
-        self.views.borrow_mut().count(&pod, info.id, -1);
+        self.indexes.borrow_mut().count(&pod, info.id, -1);
         if info.node.is_none() && info.pods.is_empty() {
             self.free_ids.push(info.id);
             self.lost.remove(&node);

@@ -1,4 +1,6 @@
 //! What the scheduler learns from changes of nodes and pods.
+//!
+//! Upstream: `pkg/scheduler/eventhandlers.go`.
 
 use std::sync::Arc;
 
@@ -6,29 +8,29 @@ use api_client::{Change, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::time::Instant;
 
+use crate::cluster_events::ClusterEvents;
 use crate::pod_info::{PodInfo, start_time};
 use crate::resources::pod_requests;
 use crate::scheduler::Shared;
-use crate::wakes::Wakes;
 
 /// What changed of all that plugins look at.
-fn node_wakes(old: Option<&Node>, new: &Node) -> Wakes {
+fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
     let Some(old) = old else {
-        return Wakes::NODE;
+        return ClusterEvents::NODE;
     };
     let taints = |n: &Node| n.spec.as_ref().map(|s| (s.taints.clone(), s.unschedulable));
     let allocatable = |n: &Node| n.status.as_ref().map(|s| s.allocatable.clone());
-    let mut wakes = Wakes::NONE;
+    let mut events = ClusterEvents::NONE;
     if old.metadata.labels != new.metadata.labels {
-        wakes = wakes.or(Wakes::NODE_LABELS);
+        events = events.or(ClusterEvents::NODE_LABELS);
     }
     if taints(old) != taints(new) {
-        wakes = wakes.or(Wakes::NODE_TAINTS);
+        events = events.or(ClusterEvents::NODE_TAINTS);
     }
     if allocatable(old) != allocatable(new) {
-        wakes = wakes.or(Wakes::NODE_ALLOCATABLE);
+        events = events.or(ClusterEvents::NODE_ALLOCATABLE);
     }
-    wakes
+    events
 }
 
 /// The pod has ended: it takes nothing from its node any more.
@@ -43,16 +45,17 @@ pub fn node_of(pod: &Pod) -> Option<&str> {
     name.filter(|n| !n.is_empty())
 }
 
-/// The node where the pod has been told that it will find room.
-fn promised(pod: &Pod) -> Option<&str> {
+/// The pod's nominated node.
+fn nominated_node(pod: &Pod) -> Option<&str> {
     let status = pod.status.as_ref()?;
     let name = status.nominated_node_name.as_deref();
     name.filter(|n| !n.is_empty())
 }
 
-/// Whether others may have the room that the pod was promised: it has its place elsewhere, or is to wait for another one.
-fn leaves_room(old: Option<&Pod>, new: Option<&str>) -> bool {
-    old.and_then(promised).is_some_and(|old| new != Some(old))
+/// Whether the pod's nomination ends: it is assigned elsewhere, or nominated for another node.
+fn frees_resources(old: Option<&Pod>, new: Option<&str>) -> bool {
+    old.and_then(nominated_node)
+        .is_some_and(|old| new != Some(old))
 }
 
 impl Shared {
@@ -60,13 +63,13 @@ impl Shared {
         self.change(|state| match change {
             Change::Applied { old, new } => {
                 state.cluster.set_node(new.clone());
-                node_wakes(old.as_deref(), new)
+                node_events(old.as_deref(), new)
             }
             Change::Deleted(node) => {
                 let name = node.metadata.name.as_deref().unwrap_or_default();
                 state.cluster.remove_node(name);
                 // Fewer domains may be left over which pods must be spread.
-                Wakes::NODE_LABELS
+                ClusterEvents::NODE_LABELS
             }
         });
     }
@@ -87,11 +90,11 @@ impl Shared {
             Change::Deleted(pod) => self.pod_gone(pod),
             Change::Applied { new, .. } if is_terminal(new) => self.pod_gone(new),
             Change::Applied { old, new } => match node_of(new) {
-                Some(node) => self.pod_placed(old.as_deref(), new, node),
+                Some(node) => self.pod_assigned(old.as_deref(), new, node),
                 None => {
                     self.pod_waits(old.as_deref(), new);
-                    if leaves_room(old.as_deref(), promised(new)) {
-                        self.change(|_| Wakes::POD_GONE);
+                    if frees_resources(old.as_deref(), nominated_node(new)) {
+                        self.change(|_| ClusterEvents::POD_DELETED);
                     }
                 }
             },
@@ -111,15 +114,15 @@ impl Shared {
         let key = &ObjectKey::of(pod);
         self.change(|state| {
             state.queue.remove(key);
-            let was_promised = state.cluster.nominated.remove(key);
-            match state.cluster.remove_pod(key) || was_promised {
-                true => Wakes::POD_GONE,
-                false => Wakes::NONE,
+            let was_nominated = state.cluster.nominated.remove(key);
+            match state.cluster.remove_pod(key) || was_nominated {
+                true => ClusterEvents::POD_DELETED,
+                false => ClusterEvents::NONE,
             }
         });
     }
 
-    fn pod_placed(&self, old: Option<&Pod>, new: &Arc<Pod>, node: &str) {
+    fn pod_assigned(&self, old: Option<&Pod>, new: &Arc<Pod>, node: &str) {
         // Most changes of a running pod are of its status. They concern nobody here but where its node changed its size.
         let was_there = old.is_some_and(|old| node_of(old).is_some());
         let before = old.filter(|_| was_there).map(pod_requests);
@@ -138,23 +141,23 @@ impl Shared {
         self.change(|state| {
             state.queue.remove(&info.key);
             state.cluster.nominated.remove(&info.key);
-            state.cluster.place(info, node);
-            let mut wakes = match was_there {
-                true => Wakes::NONE,
-                false => Wakes::POD_PLACED,
+            state.cluster.add_pod(info, node);
+            let mut events = match was_there {
+                true => ClusterEvents::NONE,
+                false => ClusterEvents::POD_ASSIGNED,
             };
             if was_there && !same_labels {
-                wakes = wakes.or(Wakes::POD_LABELS);
+                events = events.or(ClusterEvents::POD_LABELS);
             }
-            if is_smaller || leaves_room(old, Some(node)) {
-                // It made room, as if a pod had gone.
-                wakes = wakes.or(Wakes::POD_GONE);
+            if is_smaller || frees_resources(old, Some(node)) {
+                // It freed resources, as if a pod had been deleted.
+                events = events.or(ClusterEvents::POD_DELETED);
             }
-            wakes
+            events
         });
     }
 
-    /// The pod's age counts when room has to be made.
+    /// The pod's age counts in preemption.
     fn pod_started(&self, old: Option<&Pod>, new: &Pod) {
         let Some(time) = start_time(new).filter(|_| old.and_then(start_time).is_none()) else {
             return;
@@ -169,15 +172,15 @@ impl Shared {
 
     fn pod_waits(&self, old: Option<&Pod>, new: &Arc<Pod>) {
         let info = Arc::new(PodInfo::new(new.clone()));
-        let is_ending = info.is_ending();
-        if is_ending {
+        let is_terminating = info.is_terminating();
+        if is_terminating {
             self.give_up(new);
         }
         let mut state = self.state.lock();
         if state.profile(&info).is_none() {
             return;
         }
-        if is_ending {
+        if is_terminating {
             state.cluster.nominated.remove(&info.key);
             return state.queue.remove(&info.key);
         }
@@ -186,12 +189,12 @@ impl Shared {
         if counted.is_some_and(|pod| pod.uid == info.uid) {
             return;
         }
-        let displaced = match (old.and_then(promised), promised(new)) {
+        let displaced = match (old.and_then(nominated_node), nominated_node(new)) {
             (_, Some(node)) => {
                 state.cluster.nominated.set(info.clone(), node);
                 false
             }
-            // Withdrawn, for a more important pod. Never having been told is different: the word may still be on its way.
+            // Withdrawn, for a more important pod. A nomination that was never seen is different: its write may still be in flight.
             (Some(_), None) => state.cluster.nominated.remove(&info.key),
             (None, None) => false,
         };

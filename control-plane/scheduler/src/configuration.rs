@@ -1,7 +1,9 @@
 //! Upstream's configuration file of the scheduler (`KubeSchedulerConfiguration`, version v1).
 //!
 //! What it says about profiles, plugins, their settings and the backoff holds. What concerns a scheduler that is a process
-//! of its own (its kubeconfig, its leader election) has no use here; a remark says so.
+//! of its own (its kubeconfig, its leader election) has no use here; a warning says so.
+//!
+//! Upstream: `pkg/scheduler/apis/config`.
 
 mod document;
 mod plugin_args;
@@ -25,7 +27,7 @@ pub struct Configuration {
     pub(crate) profiles: Profiles,
     pub(crate) backoff: Backoff,
     /// What of the file has no effect.
-    pub(crate) remarks: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl std::fmt::Debug for Configuration {
@@ -37,22 +39,23 @@ impl std::fmt::Debug for Configuration {
 
 /// Why a file cannot be used: its fields, what is wrong with each, and what would be right.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ConfigurationError(String);
+pub enum ConfigurationError {
+    /// The text is not YAML of the right shape.
+    #[error(transparent)]
+    Syntax(#[from] Box<serde_saphyr::Error>),
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Invalid(Vec<FieldError>),
+}
 
 impl Configuration {
     /// Reads the text of a file.
     pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
-        let document: Document =
-            serde_saphyr::from_str(text).map_err(|error| ConfigurationError(error.to_string()))?;
+        let document: Document = serde_saphyr::from_str(text).map_err(Box::new)?;
         let mut errors = Vec::new();
         let configuration = read(document, &mut errors);
         match errors.is_empty() {
             true => Ok(configuration),
-            false => {
-                let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-                Err(ConfigurationError(errors.join("; ")))
-            }
+            false => Err(ConfigurationError::Invalid(errors)),
         }
     }
 }
@@ -72,10 +75,10 @@ fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
         }
     }
     if !document.extenders.is_empty() {
-        let detail = "this scheduler calls no extenders; remove them, and place the pods that need them by a scheduler of your own";
+        let detail = "this scheduler calls no extenders; remove them, and schedule the pods that need them with a scheduler of your own";
         errors.push(FieldError::forbidden(&FieldPath::root("extenders"), detail));
     }
-    let mut remarks = document.remarks();
+    let mut warnings = document.warnings();
     let backoff = backoff(&document, errors);
     let general = percentage(
         document.percentage_of_nodes_to_score,
@@ -94,7 +97,7 @@ fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
     let mut profiles = Vec::new();
     for (at, document) in documents.into_iter().enumerate() {
         let path = list.index(at);
-        let profile = profile(document, general, &path, &mut remarks, errors);
+        let profile = profile(document, general, &path, &mut warnings, errors);
         if !names.insert(profile.name) {
             let path = path.child("schedulerName");
             errors.push(FieldError::duplicate(&path, profile.name));
@@ -104,7 +107,7 @@ fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
     Configuration {
         profiles: Profiles::new(profiles),
         backoff,
-        remarks,
+        warnings,
     }
 }
 
@@ -155,7 +158,7 @@ fn profile(
     document: ProfileDocument,
     general: Option<usize>,
     path: &FieldPath<'_>,
-    remarks: &mut Vec<String>,
+    warnings: &mut Vec<String>,
     errors: &mut Vec<FieldError>,
 ) -> Profile {
     let name = document.scheduler_name.unwrap_or_default();
@@ -174,8 +177,8 @@ fn profile(
         ..Profile::default()
     };
     let sets = path.child("plugins");
-    plugin_sets::apply(&document.plugins, &mut profile, &sets, remarks, errors);
-    profile.args = plugin_args::read(&document.plugin_config, path, remarks, errors).into();
+    plugin_sets::apply(&document.plugins, &mut profile, &sets, warnings, errors);
+    profile.args = plugin_args::read(&document.plugin_config, path, warnings, errors).into();
     profile
 }
 

@@ -1,76 +1,84 @@
 //! The decision about one pod: filters rule nodes out, scores rank the rest, the best wins. Pure.
+//!
+//! Upstream: `pkg/scheduler/schedule_one.go`.
 
-use crate::checks::{Checks, Refusals, Refused};
+use crate::cluster_events::ClusterEvents;
+use crate::equivalence_cache::{EquivalenceCache, EquivalenceClass};
+use crate::filters::{Diagnosis, Filters, PluginRejection};
 use crate::fit_error::FitError;
-use crate::framework::{Cycle, Refusal, Task};
-use crate::memo::{Class, Memo};
+use crate::framework::{Cycle, Rejection, Task};
 use crate::node_info::NodeInfo;
 use crate::profile::Profile;
 use crate::ranking;
-use crate::wakes::Wakes;
 
 /// Clusters up to this size are looked at whole.
 const MIN_FEASIBLE_NODES: usize = 100;
 
 /// What becomes of a pod that no node took.
 #[derive(Default)]
-pub struct Unplaced {
+pub struct Failure {
     pub error: FitError,
-    /// The node where it will find room; an empty name where it has been promised one in vain.
+    /// The nominated node; an empty name clears the nomination.
     pub nominated: Option<String>,
-    /// Makes that room.
+    /// Evicts the victims.
     pub task: Option<Task>,
 }
 
-/// Finds the best node for the pod. `start` rotates the order in which nodes are looked at, so that all of them get their
-/// turn: among equals, and in a large cluster, where not every node is looked at for every pod. Answers the next start with
+/// Finds the best node for the pod. `start` rotates the order in which nodes are looked at, so that each of them is
+/// chosen at times: among equals, and in a large cluster, where not every node is looked at for every pod. Returns the next start with
 /// the node.
 pub fn schedule(
     cycle: Cycle<'_>,
     profile: &Profile,
-    memo: &mut Memo,
+    equivalence_cache: &mut EquivalenceCache,
     start: usize,
-) -> Result<(String, usize), Box<Unplaced>> {
-    let mut refusals = Refusals {
+) -> Result<(String, usize), Box<Failure>> {
+    let mut diagnosis = Diagnosis {
         total: cycle.cluster.nodes().len(),
-        wakes: Wakes::NODE_ADDED,
-        ..Refusals::default()
+        events: ClusterEvents::NODE_ADDED,
+        ..Diagnosis::default()
     };
-    if refusals.total == 0 {
-        return Err(Box::new(Unplaced {
-            error: FitError::of(&refusals, None),
-            ..Unplaced::default()
+    if diagnosis.total == 0 {
+        return Err(Box::new(Failure {
+            error: FitError::of(&diagnosis, None),
+            ..Failure::default()
         }));
     }
-    let checks = match Checks::prepare(cycle, profile) {
-        Ok(checks) => checks,
-        Err(Refused { by, refusal }) => {
-            let whole = refusal.reasons.join(", ");
-            refusals.note(cycle.pod, by);
-            refusals.others = Some(refusal);
-            let checks = Checks::default();
-            return Err(make_room(cycle, profile, &checks, &refusals, Some(whole)));
+    let filters = match Filters::prepare(cycle, profile) {
+        Ok(filters) => filters,
+        Err(PluginRejection { by, rejection }) => {
+            let whole = rejection.reasons.join(", ");
+            diagnosis.add_plugin(cycle.pod, by);
+            diagnosis.others = Some(rejection);
+            let filters = Filters::default();
+            return Err(run_post_filters(
+                cycle,
+                profile,
+                &filters,
+                &diagnosis,
+                Some(whole),
+            ));
         }
     };
-    let class = match checks.only {
-        Some(_) => memo.nothing(cycle.pod, &profile.args),
-        None => memo.class(cycle.pod, &profile.args),
+    let class = match filters.only {
+        Some(_) => equivalence_cache.uncached(cycle.pod, &profile.args),
+        None => equivalence_cache.class(cycle.pod, &profile.args),
     };
-    let (feasible, examined) = feasible_nodes(cycle, profile, &checks, class, start);
+    let (feasible, examined) = feasible_nodes(cycle, profile, &filters, class, start);
     if feasible.is_empty() {
-        let is_simple = checks.are_local() && cycle.cluster.nominated.is_empty();
-        if let Some(error) = class.hopeless(cycle.cluster).filter(|_| is_simple) {
-            return Err(Box::new(Unplaced {
+        let is_simple = filters.are_local() && cycle.cluster.nominated.is_empty();
+        if let Some(error) = class.fit_error(cycle.cluster).filter(|_| is_simple) {
+            return Err(Box::new(Failure {
                 error: error.clone(),
-                ..Unplaced::default()
+                ..Failure::default()
             }));
         }
-        explain(cycle, &checks, &mut refusals);
-        let unplaced = make_room(cycle, profile, &checks, &refusals, None);
-        if is_simple && unplaced.task.is_none() {
-            class.set_hopeless(cycle.cluster, &unplaced.error);
+        explain(cycle, &filters, &mut diagnosis);
+        let failure = run_post_filters(cycle, profile, &filters, &diagnosis, None);
+        if is_simple && failure.task.is_none() {
+            class.set_fit_error(cycle.cluster, &failure.error);
         }
-        return Err(unplaced);
+        return Err(failure);
     }
     let best = ranking::best(cycle, profile, class, &feasible);
     // One more, or a cluster that is looked at whole would begin with the same node each time, which wins among equals.
@@ -78,7 +86,7 @@ pub fn schedule(
 }
 
 /// How many feasible nodes are enough: all of a small cluster, 5 to 50 percent of a large one.
-fn enough_nodes(total: usize, percentage: Option<usize>) -> usize {
+fn num_feasible_nodes_to_find(total: usize, percentage: Option<usize>) -> usize {
     if total <= MIN_FEASIBLE_NODES {
         return total;
     }
@@ -86,9 +94,9 @@ fn enough_nodes(total: usize, percentage: Option<usize>) -> usize {
     (total * percentage.unwrap_or_else(adapted) / 100).max(MIN_FEASIBLE_NODES)
 }
 
-/// A copy of the node with the pods that have been promised room there and are not less important; none where there are
+/// A copy of the node with the pods that are nominated for it and are not less important; none where there are
 /// no such pods.
-fn with_promised(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
+fn with_nominated_pods(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
     let ahead = cycle.cluster.nominated.ahead_of(cycle.pod, &node.name);
     if ahead.is_empty() {
         return None;
@@ -98,49 +106,59 @@ fn with_promised(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
     Some(trial)
 }
 
-/// Why the node does not take the pod together with those that have been promised room there, or alone. The node may be a
+/// Why the node does not take the pod together with those that are nominated for it, or alone. The node may be a
 /// trial copy.
-pub fn refusal_of(cycle: Cycle<'_>, checks: &Checks<'_>, node: &NodeInfo) -> Option<Refused> {
-    let trial = with_promised(cycle, node);
-    let refused = trial.and_then(|trial| checks.refusal(&trial));
-    refused.or_else(|| checks.refusal(node))
+pub fn rejection_of(
+    cycle: Cycle<'_>,
+    filters: &Filters<'_>,
+    node: &NodeInfo,
+) -> Option<PluginRejection> {
+    let trial = with_nominated_pods(cycle, node);
+    let rejected = trial.and_then(|trial| filters.rejection(&trial));
+    rejected.or_else(|| filters.rejection(node))
 }
 
-/// Whether the node takes the pod, with and without those that it has been promised to.
-fn fits(cycle: Cycle<'_>, checks: &Checks<'_>, class: &mut Class, node: &NodeInfo) -> bool {
-    class.fits(node, || checks.local_pass(node))
-        && checks.others_pass(node)
+/// Whether the node takes the pod, with and without the pods that are nominated for it.
+fn fits(
+    cycle: Cycle<'_>,
+    filters: &Filters<'_>,
+    class: &mut EquivalenceClass,
+    node: &NodeInfo,
+) -> bool {
+    class.fits(node, || filters.local_pass(node))
+        && filters.others_pass(node)
         && (cycle.cluster.nominated.is_empty()
-            || with_promised(cycle, node).is_none_or(|trial| checks.refusal(&trial).is_none()))
+            || with_nominated_pods(cycle, node)
+                .is_none_or(|trial| filters.rejection(&trial).is_none()))
 }
 
-/// Looks at nodes until enough of them fit; answers these, and how many it has looked at.
+/// Looks at nodes until enough of them fit; returns these, and how many it has looked at.
 fn feasible_nodes<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
-    checks: &Checks<'a>,
-    class: &mut Class,
+    filters: &Filters<'a>,
+    class: &mut EquivalenceClass,
     start: usize,
 ) -> (Vec<&'a NodeInfo>, usize) {
     let cluster = cycle.cluster;
-    let promised = cluster.nominated.node_of(&cycle.pod.key);
-    if let Some(node) = promised.and_then(|name| cluster.node(name))
-        && checks.only.as_ref().is_none_or(|o| o.contains(&node.name))
-        && fits(cycle, checks, class, node)
+    let nominated_node = cluster.nominated.node_of(&cycle.pod.key);
+    if let Some(node) = nominated_node.and_then(|name| cluster.node(name))
+        && filters.only.as_ref().is_none_or(|o| o.contains(&node.name))
+        && fits(cycle, filters, class, node)
     {
         return (vec![node], 0);
     }
-    if let Some(names) = &checks.only {
+    if let Some(names) = &filters.only {
         let named = names.iter().filter_map(|name| cluster.node(name));
-        let fitting = named.filter(|node| fits(cycle, checks, class, node));
+        let fitting = named.filter(|node| fits(cycle, filters, class, node));
         return (fitting.collect(), names.len());
     }
-    let enough = enough_nodes(cluster.nodes().len(), profile.percentage);
+    let enough = num_feasible_nodes_to_find(cluster.nodes().len(), profile.percentage);
     let mut feasible = Vec::with_capacity(enough);
     let mut examined = 0;
     for node in cluster.nodes_from(start) {
         examined += 1;
-        if fits(cycle, checks, class, node) {
+        if fits(cycle, filters, class, node) {
             feasible.push(node);
         }
         if feasible.len() >= enough {
@@ -150,47 +168,47 @@ fn feasible_nodes<'a>(
     (feasible, examined)
 }
 
-/// Asks again why each node refused.
-fn explain<'a>(cycle: Cycle<'a>, checks: &Checks<'a>, refusals: &mut Refusals<'a>) {
+/// Asks again why each node rejected.
+fn explain<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut ask = |node: &'a NodeInfo| {
-        if let Some(refused) = refusal_of(cycle, checks, node) {
-            refusals.add(cycle.pod, node, refused);
+        if let Some(rejected) = rejection_of(cycle, filters, node) {
+            diagnosis.add(cycle.pod, node, rejected);
         }
     };
-    match &checks.only {
+    match &filters.only {
         None => cycle.cluster.nodes().for_each(ask),
         Some(names) => {
             let named = names.iter().filter_map(|name| cycle.cluster.node(name));
             named.for_each(&mut ask);
-            let by: Vec<_> = checks.narrowed_by.iter().copied().collect();
+            let by: Vec<_> = filters.narrowed_by.iter().copied().collect();
             let reason = format!("node(s) didn't satisfy plugin(s) [{}]", by.join(" "));
-            refusals.others = Some(Refusal::by_node(reason));
-            refusals.by.extend(by);
-            refusals.wakes = refusals.wakes.or(Wakes::NODE);
+            diagnosis.others = Some(Rejection::unresolvable(reason));
+            diagnosis.by.extend(by);
+            diagnosis.events = diagnosis.events.or(ClusterEvents::NODE);
         }
     }
 }
 
-/// No node took the pod: post filters may make room on one.
-fn make_room<'a>(
+/// No node took the pod: PostFilter plugins may preempt others.
+fn run_post_filters<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
-    checks: &Checks<'a>,
-    refusals: &Refusals<'a>,
+    filters: &Filters<'a>,
+    diagnosis: &Diagnosis<'a>,
     whole: Option<String>,
-) -> Box<Unplaced> {
-    let mut unplaced = Box::new(Unplaced {
-        error: FitError::of(refusals, whole),
-        ..Unplaced::default()
+) -> Box<Failure> {
+    let mut failure = Box::new(Failure {
+        error: FitError::of(diagnosis, whole),
+        ..Failure::default()
     });
     for row in &profile.post_filters {
-        let result = (row.run)(cycle, checks, refusals);
-        unplaced.error.post_filter = result.message;
-        unplaced.nominated = result.nominated;
-        unplaced.task = result.task;
-        if unplaced.nominated.as_ref().is_some_and(|n| !n.is_empty()) {
+        let result = (row.run)(cycle, filters, diagnosis);
+        failure.error.post_filter = result.message;
+        failure.nominated = result.nominated;
+        failure.task = result.task;
+        if failure.nominated.as_ref().is_some_and(|n| !n.is_empty()) {
             break;
         }
     }
-    unplaced
+    failure
 }

@@ -1,62 +1,64 @@
 //! Why no node was found, as users read it.
+//!
+//! Upstream: `pkg/scheduler/framework/types.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::checks::Refusals;
-use crate::framework::{Reason, Refusal};
+use crate::cluster_events::ClusterEvents;
+use crate::filters::Diagnosis;
+use crate::framework::{Reason, Rejection};
 use crate::plugins::FILTERS;
 use crate::pod_info::PodInfo;
-use crate::wakes::Wakes;
 
 /// Why no node was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FitError {
     pub nodes: usize,
-    /// Why the pod was refused as a whole; no node was looked at.
+    /// Why the pod was rejected as a whole; no node was looked at.
     pub whole: Option<String>,
     /// How many nodes gave each reason.
     pub reasons: BTreeMap<Reason, usize>,
-    /// What came of looking for room.
+    /// The result of preemption.
     pub post_filter: String,
-    /// The filters that refused.
-    pub refused_by: BTreeSet<&'static str>,
+    /// The filters that rejected.
+    pub unschedulable_plugins: BTreeSet<&'static str>,
     /// What may help.
-    pub wakes: Wakes,
+    pub events: ClusterEvents,
 }
 
 impl FitError {
-    pub fn of(refusals: &Refusals<'_>, whole: Option<String>) -> Self {
+    pub fn of(diagnosis: &Diagnosis<'_>, whole: Option<String>) -> Self {
         let mut reasons = BTreeMap::<Reason, usize>::new();
         if whole.is_none() {
-            for reason in refusals.nodes.iter().flat_map(|(_, r)| &r.reasons) {
+            for reason in diagnosis.nodes.iter().flat_map(|(_, r)| &r.reasons) {
                 *reasons.entry(reason.clone()).or_default() += 1;
             }
-            let others = refusals.total - refusals.nodes.len();
-            let absent = refusals.others.iter().filter(|_| others > 0);
+            let others = diagnosis.total - diagnosis.nodes.len();
+            let absent = diagnosis.others.iter().filter(|_| others > 0);
             for reason in absent.flat_map(|r| &r.reasons) {
                 *reasons.entry(reason.clone()).or_default() += others;
             }
         }
         Self {
-            nodes: refusals.total,
+            nodes: diagnosis.total,
             whole,
             reasons,
             post_filter: String::new(),
-            refused_by: refusals.by.clone(),
-            wakes: refusals.wakes,
+            unschedulable_plugins: diagnosis.by.clone(),
+            events: diagnosis.events,
         }
     }
 }
 
 impl FitError {
     /// The node that was chosen could not be reserved.
-    pub fn of_reservation(pod: &PodInfo, by: &'static str, refusal: Refusal) -> Self {
+    pub fn of_reservation(pod: &PodInfo, by: &'static str, rejection: Rejection) -> Self {
         let row = FILTERS.iter().find(|row| row.name == by);
         Self {
             nodes: 1,
-            reasons: refusal.reasons.into_iter().map(|r| (r, 1)).collect(),
-            refused_by: BTreeSet::from([by]),
-            wakes: row.map_or(Wakes::NODE, |row| (row.wakes)(pod)),
+            reasons: rejection.reasons.into_iter().map(|r| (r, 1)).collect(),
+            unschedulable_plugins: BTreeSet::from([by]),
+            events: row.map_or(ClusterEvents::NODE, |row| (row.events)(pod)),
             ..Self::default()
         }
     }

@@ -1,23 +1,25 @@
 //! What a plugin is: the types that the tables in `plugins.rs` are made of.
 //!
-//! A pod's way: each filter prepares itself once (and may refuse the pod as a whole, or find that it has nothing to say),
-//! then looks at nodes one by one; scores rank the nodes that are left; reservations take note of the choice and may ask
-//! for work to be done before the pod is bound. Where no node is left, post filters may make room. All of it is pure but
-//! for the [`Task`]s.
+//! In a scheduling cycle each filter prepares itself once (PreFilter: it may reject the pod as a whole, or skip it), then checks
+//! nodes one by one; scores rank the feasible nodes; Reserve plugins record the choice and may return work to be done before the
+//! pod is bound (PreBind). Where no node is feasible, PostFilter plugins may preempt. All of it is pure except for the [`Task`]s.
+//!
+//! Upstream: `pkg/scheduler/framework`.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_client::{Client, EventRecorder, Informers};
+use api_client::{Client, EventRecorder, Informers, ObjectKey};
+use api_machinery::Status;
 use futures::future::BoxFuture;
 
 use crate::args::Args;
 use crate::cache::Cluster;
-use crate::checks::{Checks, Refusals};
+use crate::cluster_events::ClusterEvents;
+use crate::filters::{Diagnosis, Filters};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
-use crate::wakes::Wakes;
 
 /// The highest score that a plugin gives a node before weighting.
 pub const MAX_SCORE: i64 = 100;
@@ -34,47 +36,47 @@ pub struct Cycle<'a> {
 /// Why a node cannot take a pod, in the words that users see counted.
 pub type Reason = Cow<'static, str>;
 
-/// A filter's no.
+/// Why a filter rejects a node, or the pod as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// At least one.
     pub reasons: Vec<Reason>,
     /// Whether the node could take the pod without some of the pods that it has.
-    pub removal_helps: bool,
+    pub resolvable: bool,
 }
 
-impl Refusal {
-    /// Pods on the node are in the way.
-    pub fn by_pods(reason: impl Into<Reason>) -> Self {
+impl Rejection {
+    /// Upstream's `Unschedulable`: removing pods from the node may help.
+    pub fn unschedulable(reason: impl Into<Reason>) -> Self {
         Self {
             reasons: vec![reason.into()],
-            removal_helps: true,
+            resolvable: true,
         }
     }
 
-    /// The node does not suit, whichever pods it has.
-    pub fn by_node(reason: impl Into<Reason>) -> Self {
+    /// Upstream's `UnschedulableAndUnresolvable`: preemption cannot help.
+    pub fn unresolvable(reason: impl Into<Reason>) -> Self {
         Self {
             reasons: vec![reason.into()],
-            removal_helps: false,
+            resolvable: false,
         }
     }
 }
 
 /// Looks at one node, which may be a trial copy: see [`NodeInfo::changes`].
-pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> Result<(), Refusal> + 'a>;
+pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> Result<(), Rejection> + 'a>;
 /// Gives one node a raw score.
 pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 
-/// How a filter goes on once it knows the pod.
-pub struct Look<'a> {
+/// What a filter returns once it knows the pod.
+pub struct PreFilterResult<'a> {
     /// Where given, no other nodes than these can take the pod.
     pub only: Option<BTreeSet<String>>,
     pub check: Option<NodeFilter<'a>>,
 }
 
-impl<'a> Look<'a> {
-    /// The filter has nothing to say about this pod.
+impl<'a> PreFilterResult<'a> {
+    /// Upstream's `Skip`: the filter does not apply to this pod.
     pub fn skip() -> Self {
         Self {
             only: None,
@@ -82,7 +84,7 @@ impl<'a> Look<'a> {
         }
     }
 
-    pub fn each(check: impl Fn(&NodeInfo) -> Result<(), Refusal> + 'a) -> Self {
+    pub fn each(check: impl Fn(&NodeInfo) -> Result<(), Rejection> + 'a) -> Self {
         Self {
             only: None,
             check: Some(Box::new(check)),
@@ -91,7 +93,7 @@ impl<'a> Look<'a> {
 
     pub fn only(
         names: BTreeSet<String>,
-        check: impl Fn(&NodeInfo) -> Result<(), Refusal> + 'a,
+        check: impl Fn(&NodeInfo) -> Result<(), Rejection> + 'a,
     ) -> Self {
         Self {
             only: Some(names),
@@ -103,10 +105,10 @@ impl<'a> Look<'a> {
 /// One row of the table of filters.
 pub struct Filter {
     pub name: &'static str,
-    /// What may change this filter's mind about the pod.
-    pub wakes: fn(&PodInfo) -> Wakes,
-    /// An error refuses the pod as a whole: no node is looked at.
-    pub prepare: for<'a> fn(Cycle<'a>) -> Result<Look<'a>, Refusal>,
+    /// Its queueing hints: the events after which it may accept the pod.
+    pub events: fn(&PodInfo) -> ClusterEvents,
+    /// An error rejects the pod as a whole: no node is looked at.
+    pub prepare: for<'a> fn(Cycle<'a>) -> Result<PreFilterResult<'a>, Rejection>,
 }
 
 /// How raw scores become 0 to [`MAX_SCORE`].
@@ -128,13 +130,13 @@ pub struct Score {
     pub name: &'static str,
     pub weight: i64,
     pub normalize: Normalize,
-    /// None where all nodes are alike to the plugin. It is told the nodes among which the best is sought.
+    /// None where all nodes are alike to the plugin. It gets the feasible nodes.
     pub prepare: for<'a> fn(Cycle<'a>, &[&'a NodeInfo]) -> Option<NodeScore<'a>>,
 }
 
 /// What a [`Task`] may use.
 #[derive(Clone)]
-pub struct Effects {
+pub struct Handle {
     /// The settings of the pod's profile.
     pub args: Arc<Args>,
     pub client: Client,
@@ -142,28 +144,38 @@ pub struct Effects {
     pub recorder: EventRecorder,
 }
 
-/// Work outside of the lock. The error is told to users.
-pub type Task = Box<dyn FnOnce(Effects) -> BoxFuture<'static, Result<(), String>> + Send>;
+/// Work outside of the lock.
+pub type Task = Box<dyn FnOnce(Handle) -> BoxFuture<'static, Result<(), TaskError>> + Send>;
 
-/// Takes note of a pod on a node, and says what is to be done before the pod is bound.
-pub type Reservation = fn(&mut Cluster, &Arc<PodInfo>, &str) -> Result<Option<Task>, Refusal>;
+/// Why a [`Task`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum TaskError {
+    #[error("failed to evict pod {pod}: {}", .status.message)]
+    Eviction { pod: ObjectKey, status: Box<Status> },
+    /// In upstream's words, which users see in the pod's events.
+    #[error("{0}")]
+    PreBind(String),
+}
+
+/// Records a pod on a node, and says what is to be done before the pod is bound.
+pub type Reservation = fn(&mut Cluster, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
 
 /// One row of the table of reservations.
 pub struct Reserve {
     pub name: &'static str,
-    /// Takes note that the pod, just counted on the node, will be bound there. The task, if any, is awaited before the
+    /// Records that the pod, just counted on the node, will be bound there. The task, if any, is awaited before the
     /// binding is written; when it fails, the pod is not bound.
     pub reserve: Reservation,
-    /// The pod will not be bound there after all. Also called where `reserve` has refused, or was not asked.
+    /// The pod will not be bound there after all. Also called where `reserve` has rejected, or was not asked.
     pub unreserve: fn(&mut Cluster, &PodInfo, &str),
 }
 
-/// What came of looking for room.
+/// The result of preemption.
 #[derive(Default)]
-pub struct PostFiltered {
+pub struct PostFilterResult {
     /// Follows the reasons in the message that users see; may be empty.
     pub message: String,
-    /// The node where the pod will find room.
+    /// The node that the pod is nominated for.
     pub nominated: Option<String>,
     pub task: Option<Task>,
 }
@@ -171,5 +183,5 @@ pub struct PostFiltered {
 /// One row of the table of post filters: the first that nominates a node ends the search.
 pub struct PostFilter {
     pub name: &'static str,
-    pub run: for<'a> fn(Cycle<'a>, &Checks<'a>, &Refusals<'a>) -> PostFiltered,
+    pub run: for<'a> fn(Cycle<'a>, &Filters<'a>, &Diagnosis<'a>) -> PostFilterResult,
 }

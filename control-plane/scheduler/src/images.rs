@@ -1,4 +1,6 @@
 //! Which node has which container images.
+//!
+//! Upstream: `pkg/scheduler/backend/cache`.
 
 use std::collections::HashMap;
 

@@ -1,23 +1,33 @@
 //! scheduler: decides on which node each pod runs, and binds it there through the API.
 //!
 //! The decision is pure (`decision` and `plugins/`: pod and cluster in, node or reasons out). `cache` mirrors what the
-//! decision needs, `queue` holds what waits, `state` has both. Effects are in `scheduler`, in `binding` and `unplaced`
+//! decision needs, `queue` holds what waits, `state` has both. Effects are in `scheduler`, in `binding` and `failure`
 //! (what follows a decision), and in the tasks that plugins ask for. A plugin is one file and one row in `plugins.rs`;
 //! `framework` says what a row is. It knows the API through `api-client` only.
+//!
+//! One loop decides under one lock; bindings run beside it. No decision looks at all pods: the number of pods that a selector
+//! matches on each node is kept current (`selections`), and the results of node-local plugins are reused for equivalent pods until
+//! the node changes (`equivalence_cache`). An unschedulable pod waits for an event that a rejecting plugin has registered
+//! (`cluster_events`).
+//!
+//! Upstream: `pkg/scheduler`.
 
 mod affinity;
 mod args;
 mod binding;
 mod cache;
 mod changes;
-mod checks;
+mod cluster_events;
 mod configuration;
 mod decision;
+mod equivalence_cache;
+mod event_handlers;
+mod failure;
+mod filters;
 mod fit_error;
 mod framework;
 mod images;
-mod memo;
-mod mirror;
+mod indexes;
 mod namespaces;
 mod node_info;
 mod plugins;
@@ -34,11 +44,7 @@ mod spread;
 mod state;
 mod storage;
 mod topology;
-mod unplaced;
-mod views;
-mod wakes;
 mod workloads;
 
-use api_client::terms;
 pub use configuration::{Configuration, ConfigurationError};
 pub use scheduler::run;

@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 
 use api_client::Change;
+use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::Namespace;
 
-use crate::mirror::Mirror;
+use crate::cluster_events::ClusterEvents;
+use crate::event_handlers::EventHandlers;
 use crate::selector::Selector;
-use crate::terms::Labels;
-use crate::wakes::Wakes;
 
 static NO_LABELS: Labels = Labels::new();
 
@@ -31,19 +31,19 @@ impl Namespaces {
     }
 }
 
-pub fn follow(mirror: &mut Mirror) {
-    mirror.follow::<Namespace>(|cluster, change| {
+pub fn watch(handlers: &mut EventHandlers) {
+    handlers.watch::<Namespace>(|cluster, change| {
         let meta = &change.object().metadata;
         let name = meta.name.as_deref().unwrap_or_default();
         if matches!(change, Change::Deleted(_)) {
             cluster.namespaces.0.remove(name);
-            return Wakes::NONE;
+            return ClusterEvents::NONE;
         }
         let labels = meta.labels.clone().unwrap_or_default();
         if cluster.namespaces.0.get(name) == Some(&labels) {
-            return Wakes::NONE;
+            return ClusterEvents::NONE;
         }
         cluster.namespaces.set(name, labels);
-        Wakes::NAMESPACE
+        ClusterEvents::NAMESPACE
     });
 }

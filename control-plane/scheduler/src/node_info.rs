@@ -1,14 +1,16 @@
 //! A node with the pods that are on it, or are assumed to be soon, and what they take.
+//!
+//! Upstream: `pkg/scheduler/framework/types.go`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::ObjectKey;
+use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use crate::pod_info::{HostPort, PodInfo};
 use crate::resources::Resources;
-use crate::terms::Labels;
 use crate::topology::NodeId;
 
 static NO_LABELS: Labels = Labels::new();
@@ -64,7 +66,7 @@ impl NodeInfo {
         self.changes.as_deref().unwrap_or_default()
     }
 
-    fn note(&mut self, change: i64, pod: &Arc<PodInfo>) {
+    fn record_change(&mut self, change: i64, pod: &Arc<PodInfo>) {
         let Some(changes) = &mut self.changes else {
             return;
         };
@@ -99,18 +101,18 @@ impl NodeInfo {
 
     pub fn add_pod(&mut self, pod: Arc<PodInfo>) {
         self.remove_pod(&pod.key);
-        self.note(1, &pod);
+        self.record_change(1, &pod);
         self.requested.add(&pod.requests);
-        self.scored.add(&pod.scored_requests);
+        self.scored.add(&pod.non_zero_requests);
         self.host_ports.extend(pod.host_ports.iter().cloned());
         self.pods.insert(pod.key.clone(), pod);
     }
 
     pub fn remove_pod(&mut self, key: &ObjectKey) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(key)?;
-        self.note(-1, &pod);
+        self.record_change(-1, &pod);
         self.requested.subtract(&pod.requests);
-        self.scored.subtract(&pod.scored_requests);
+        self.scored.subtract(&pod.non_zero_requests);
         for port in &pod.host_ports {
             if let Some(at) = self.host_ports.iter().position(|p| p == port) {
                 self.host_ports.swap_remove(at);

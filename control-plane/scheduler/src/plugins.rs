@@ -1,4 +1,6 @@
 //! The table of plugins. To add one: write one file in `plugins/`, and its row here.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/registry.go`.
 
 mod balanced_allocation;
 mod image_locality;
@@ -10,82 +12,86 @@ mod node_resources;
 mod node_unschedulable;
 mod node_volume_limits;
 mod pod_topology_spread;
-mod resource_shares;
+mod resource_allocation;
 mod taint_toleration;
 mod volume_binding;
 mod volume_restrictions;
 mod volume_zone;
 
+use crate::cluster_events::ClusterEvents;
 use crate::framework::{Filter, Normalize, PostFilter, Reserve, Score};
 use crate::preemption;
-use crate::wakes::Wakes;
 
 /// What concerns plugins that look at the pods of other nodes too.
-const AROUND: Wakes = Wakes::NODE_LABELS
-    .or(Wakes::NODE_TAINTS)
-    .or(Wakes::POD_GONE)
-    .or(Wakes::POD_LABELS);
+const POD_AFFINITY_EVENTS: ClusterEvents = ClusterEvents::NODE_LABELS
+    .or(ClusterEvents::NODE_TAINTS)
+    .or(ClusterEvents::POD_DELETED)
+    .or(ClusterEvents::POD_LABELS);
 
-/// Filters, cheapest first: the first that refuses a node names the reason.
+/// Filters, cheapest first: the first that rejects a node names the reason.
 pub static FILTERS: &[Filter] = &[
     Filter {
         name: "NodeUnschedulable",
-        wakes: |_| Wakes::NODE_TAINTS,
+        events: |_| ClusterEvents::NODE_TAINTS,
         prepare: node_unschedulable::filter,
     },
     Filter {
         name: "NodeName",
-        wakes: |_| Wakes::NODE_ADDED,
+        events: |_| ClusterEvents::NODE_ADDED,
         prepare: node_name::filter,
     },
     Filter {
         name: "TaintToleration",
-        wakes: |_| Wakes::NODE_TAINTS,
+        events: |_| ClusterEvents::NODE_TAINTS,
         prepare: taint_toleration::filter,
     },
     Filter {
         name: "NodeAffinity",
-        wakes: |_| Wakes::NODE_LABELS,
+        events: |_| ClusterEvents::NODE_LABELS,
         prepare: node_affinity::filter,
     },
     Filter {
         name: "NodePorts",
-        wakes: |_| Wakes::POD_GONE,
+        events: |_| ClusterEvents::POD_DELETED,
         prepare: node_ports::filter,
     },
     Filter {
         name: "NodeResourcesFit",
-        wakes: |_| Wakes::NODE_ALLOCATABLE.or(Wakes::POD_GONE),
+        events: |_| ClusterEvents::NODE_ALLOCATABLE.or(ClusterEvents::POD_DELETED),
         prepare: node_resources::filter,
     },
     Filter {
         name: "VolumeRestrictions",
-        wakes: |_| Wakes::POD_GONE.or(Wakes::STORAGE),
+        events: |_| ClusterEvents::POD_DELETED.or(ClusterEvents::STORAGE),
         prepare: volume_restrictions::filter,
     },
     Filter {
         name: "NodeVolumeLimits",
-        wakes: |_| Wakes::POD_GONE.or(Wakes::STORAGE).or(Wakes::DETACHED),
+        events: |_| {
+            ClusterEvents::POD_DELETED
+                .or(ClusterEvents::STORAGE)
+                .or(ClusterEvents::DETACHED)
+        },
         prepare: node_volume_limits::filter,
     },
     Filter {
         name: "VolumeBinding",
-        wakes: |_| Wakes::NODE_LABELS.or(Wakes::STORAGE),
+        events: |_| ClusterEvents::NODE_LABELS.or(ClusterEvents::STORAGE),
         prepare: volume_binding::filter,
     },
     Filter {
         name: "VolumeZone",
-        wakes: |_| Wakes::NODE_LABELS.or(Wakes::STORAGE),
+        events: |_| ClusterEvents::NODE_LABELS.or(ClusterEvents::STORAGE),
         prepare: volume_zone::filter,
     },
     Filter {
         name: "PodTopologySpread",
-        wakes: |_| AROUND.or(Wakes::POD_PLACED),
+        events: |_| POD_AFFINITY_EVENTS.or(ClusterEvents::POD_ASSIGNED),
         prepare: pod_topology_spread::filter,
     },
     Filter {
         name: "InterPodAffinity",
-        wakes: inter_pod_affinity::wakes,
+        events: inter_pod_affinity::events,
         prepare: inter_pod_affinity::filter,
     },
 ];
@@ -120,7 +126,7 @@ pub static SCORES: &[Score] = &[
         name: "NodeResourcesFit",
         weight: 1,
         normalize: Normalize::AsIs,
-        prepare: resource_shares::score,
+        prepare: resource_allocation::score,
     },
     Score {
         name: "NodeResourcesBalancedAllocation",

@@ -1,16 +1,19 @@
 //! A pod with what the plugins ask for again and again, computed once.
+//!
+//! Upstream: `pkg/scheduler/framework/types.go`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use api_client::ObjectKey;
+use corev1_helpers::Labels;
+use corev1_helpers::is_sidecar;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration, Volume, WeightedPodAffinityTerm};
 use k8s_openapi::jiff::Timestamp;
 
-use crate::affinity::{Term, Wish};
-use crate::resources::{Resources, is_sidecar, pod_requests, pod_scored_requests};
+use crate::affinity::{Term, WeightedTerm};
+use crate::resources::{Resources, pod_non_zero_requests, pod_requests};
 use crate::spread::Constraint;
-use crate::terms::Labels;
 
 /// Protocol, host address (empty for all) and port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +32,7 @@ impl HostPort {
     }
 }
 
-/// Why a pod goes that makes room for a more important one.
+/// The reason of a preemption victim's `DisruptionTarget` condition.
 pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 
 /// A pod, as the scheduler sees it.
@@ -40,21 +43,21 @@ pub struct PodInfo {
     pub pod: Arc<Pod>,
     pub priority: i32,
     pub requests: Resources,
-    pub scored_requests: Resources,
+    pub non_zero_requests: Resources,
     pub host_ports: Vec<HostPort>,
     /// Uid of the controller that made it.
     pub controller: Option<String>,
     /// Pods that must be near.
     pub near: Vec<Term>,
     /// Pods that must be elsewhere.
-    pub apart: Vec<Term>,
+    pub anti_affinity: Vec<Term>,
     /// All that it prefers or requires to be near or far, as it counts when others are placed.
-    pub wishes: Vec<Wish>,
+    pub weighted_terms: Vec<WeightedTerm>,
     pub spread: Vec<Constraint>,
     /// When its node began with it. Comes later than all else, which does not change by it.
     pub started: OnceLock<Timestamp>,
-    /// It was chosen to make room, and its deletion is under way.
-    pub chosen_to_go: AtomicBool,
+    /// It was chosen as a victim, and its deletion is under way.
+    pub chosen_as_victim: AtomicBool,
 }
 
 /// No labels at all.
@@ -71,17 +74,17 @@ impl PodInfo {
         Self {
             key,
             near: terms.near,
-            apart: terms.apart,
-            wishes: terms.wishes,
+            anti_affinity: terms.anti_affinity,
+            weighted_terms: terms.weighted_terms,
             spread: spread.map(|c| Constraint::new(c, labels)).collect(),
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
             requests: pod_requests(&pod),
-            scored_requests: pod_scored_requests(&pod),
+            non_zero_requests: pod_non_zero_requests(&pod),
             host_ports: host_ports(spec),
             controller: controller_of(&pod),
             started: start_time(&pod).map(OnceLock::from).unwrap_or_default(),
-            chosen_to_go: AtomicBool::new(false),
+            chosen_as_victim: AtomicBool::new(false),
             pod,
         }
     }
@@ -90,17 +93,17 @@ impl PodInfo {
         self.pod.spec.as_ref()
     }
 
-    /// Whether the pod is on its way out because it was in the way of a more important one.
-    pub fn is_making_room(&self) -> bool {
+    /// Whether the pod is terminating because it was preempted.
+    pub fn is_being_preempted(&self) -> bool {
         let status = self.pod.status.as_ref();
         let conditions = status.and_then(|s| s.conditions.as_deref());
-        let mut told = conditions.unwrap_or_default().iter();
-        let told = told.any(|c| {
+        let mut marked = conditions.unwrap_or_default().iter();
+        let marked = marked.any(|c| {
             c.type_ == "DisruptionTarget"
                 && c.status == "True"
                 && c.reason.as_deref() == Some(BY_PREEMPTION)
         });
-        self.chosen_to_go.load(Ordering::Relaxed) || told && self.is_ending()
+        self.chosen_as_victim.load(Ordering::Relaxed) || marked && self.is_terminating()
     }
 
     pub fn labels(&self) -> &Labels {
@@ -119,7 +122,7 @@ impl PodInfo {
     }
 
     /// The pod is being deleted.
-    pub fn is_ending(&self) -> bool {
+    pub fn is_terminating(&self) -> bool {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 }
@@ -128,8 +131,8 @@ impl PodInfo {
 #[derive(Default)]
 struct Terms {
     near: Vec<Term>,
-    apart: Vec<Term>,
-    wishes: Vec<Wish>,
+    anti_affinity: Vec<Term>,
+    weighted_terms: Vec<WeightedTerm>,
 }
 
 impl Terms {
@@ -137,7 +140,7 @@ impl Terms {
         let Some(affinity) = &spec.affinity else {
             return Self::default();
         };
-        let [near, apart] = [
+        let [near, anti_affinity] = [
             affinity.pod_affinity.as_ref().and_then(|a| {
                 a.required_during_scheduling_ignored_during_execution
                     .as_ref()
@@ -160,19 +163,19 @@ impl Terms {
         ]
         .map(|terms| terms.into_iter().flatten());
         let near: Vec<Term> = near.map(|t| Term::new(t, namespace)).collect();
-        let weighted = |t: &WeightedPodAffinityTerm, sign: i64| Wish {
+        let weighted = |t: &WeightedPodAffinityTerm, sign: i64| WeightedTerm {
             term: Term::new(&t.pod_affinity_term, namespace),
             weight: Some(sign * i64::from(t.weight)),
         };
-        let required = near.iter().map(|term| Wish {
+        let required = near.iter().map(|term| WeightedTerm {
             term: term.clone(),
             weight: None,
         });
         let likes = likes.map(|t| weighted(t, 1));
         let dislikes = dislikes.map(|t| weighted(t, -1));
         Self {
-            wishes: required.chain(likes).chain(dislikes).collect(),
-            apart: apart.map(|t| Term::new(t, namespace)).collect(),
+            weighted_terms: required.chain(likes).chain(dislikes).collect(),
+            anti_affinity: anti_affinity.map(|t| Term::new(t, namespace)).collect(),
             near,
         }
     }

@@ -1,5 +1,7 @@
-//! Preemption (DefaultPreemption): a pod that finds no room may take that of less important ones. Everything here is pure
-//! but for the eviction at its end.
+//! Preemption (DefaultPreemption): a pod that fits nowhere may evict pods of lower priority. Everything here is pure
+//! except for the eviction at its end.
+//!
+//! Upstream: `pkg/scheduler/framework/preemption`.
 
 mod budgets;
 mod eviction;
@@ -9,44 +11,48 @@ mod priorities;
 mod tests;
 mod victims;
 
-pub use budgets::{Budgets, follow};
-pub use nominated::Nominated;
+pub use budgets::{Budgets, watch};
+pub use nominated::Nominator;
 pub use priorities::Priorities;
 
 use crate::args::PreemptionArgs;
-use crate::checks::{Checks, Refusals};
+use crate::filters::{Diagnosis, Filters};
 use crate::fit_error::FitError;
-use crate::framework::{Cycle, PostFiltered, Refusal};
+use crate::framework::{Cycle, PostFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use victims::Candidate;
 
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
-/// Finds the node where making room does the least harm.
-pub fn run<'a>(cycle: Cycle<'a>, checks: &Checks<'a>, refusals: &Refusals<'a>) -> PostFiltered {
-    if let Some(why) = not_eligible(cycle, refusals) {
-        return PostFiltered {
+/// Finds the node where preemption does the least harm.
+pub fn run<'a>(
+    cycle: Cycle<'a>,
+    filters: &Filters<'a>,
+    diagnosis: &Diagnosis<'a>,
+) -> PostFilterResult {
+    if let Some(why) = not_eligible(cycle, diagnosis) {
+        return PostFilterResult {
             message: format!("preemption: {why}"),
-            ..PostFiltered::default()
+            ..PostFilterResult::default()
         };
     }
-    match choose(cycle, checks, refusals) {
-        Ok(best) => PostFiltered {
+    match choose(cycle, filters, diagnosis) {
+        Ok(best) => PostFilterResult {
             message: String::new(),
             nominated: Some(best.node.name.clone()),
             task: Some(eviction::task(cycle, best)),
         },
-        Err(why) => PostFiltered {
+        Err(why) => PostFilterResult {
             message: format!("preemption: {why}"),
-            // What the pod was promised before does not hold any more.
+            // An earlier nomination is cleared.
             nominated: Some(String::new()),
             task: None,
         },
     }
 }
 
-/// Why the pod may not take the room of others, or not yet.
-fn not_eligible(cycle: Cycle<'_>, refusals: &Refusals<'_>) -> Option<&'static str> {
+/// Why the pod may not preempt others, or not yet.
+fn not_eligible(cycle: Cycle<'_>, diagnosis: &Diagnosis<'_>) -> Option<&'static str> {
     let policy = cycle
         .pod
         .spec()
@@ -54,35 +60,35 @@ fn not_eligible(cycle: Cycle<'_>, refusals: &Refusals<'_>) -> Option<&'static st
     if policy == Some("Never") {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
-    let promised = cycle.cluster.nominated.node_of(&cycle.pod.key)?;
-    let node = cycle.cluster.node(promised)?;
-    let still_suits = refusals.candidates().any(|n| n.name == node.name);
+    let nominated = cycle.cluster.nominated.node_of(&cycle.pod.key)?;
+    let node = cycle.cluster.node(nominated)?;
+    let still_suits = diagnosis.candidates().any(|n| n.name == node.name);
     let mut pods = node.pods.values();
-    let waits = pods.any(|p| p.priority < cycle.pod.priority && p.is_making_room());
+    let waits = pods.any(|p| p.priority < cycle.pod.priority && p.is_being_preempted());
     (still_suits && waits).then_some("not eligible due to a terminating pod on the nominated node.")
 }
 
 /// The best of the nodes that could take the pod without some less important ones, or why there is none.
 fn choose<'a>(
     cycle: Cycle<'a>,
-    checks: &Checks<'a>,
-    refusals: &Refusals<'a>,
+    filters: &Filters<'a>,
+    diagnosis: &Diagnosis<'a>,
 ) -> Result<Candidate<'a>, FitError> {
-    let mut why_not = Refusals {
-        others: Some(Refusal::by_node(NOT_HELPFUL)),
-        total: refusals.total,
-        ..Refusals::default()
+    let mut why_not = Diagnosis {
+        others: Some(Rejection::unresolvable(NOT_HELPFUL)),
+        total: diagnosis.total,
+        ..Diagnosis::default()
     };
-    let nodes: Vec<&NodeInfo> = refusals.candidates().collect();
+    let nodes: Vec<&NodeInfo> = diagnosis.candidates().collect();
     let mut found = Vec::new();
     let mut harmless = false;
-    for node in in_turn(&nodes, &cycle.pod.uid) {
-        match victims::select(cycle, checks, node) {
+    for node in from_offset(&nodes, &cycle.pod.uid) {
+        match victims::select(cycle, filters, node) {
             Ok(candidate) => {
                 harmless |= candidate.broken_budgets == 0;
                 found.push(candidate);
             }
-            Err(refusal) => why_not.nodes.push((node, refusal)),
+            Err(rejection) => why_not.nodes.push((node, rejection)),
         }
         // One that breaks no budget is worth a longer search.
         if harmless && found.len() >= enough(nodes.len(), &cycle.args.preemption) {
@@ -100,7 +106,7 @@ fn enough(nodes: usize, args: &PreemptionArgs) -> usize {
 }
 
 /// Each pod begins its search at another node, so that not all of them press on the same ones.
-fn in_turn<'a>(nodes: &[&'a NodeInfo], uid: &str) -> impl Iterator<Item = &'a NodeInfo> {
+fn from_offset<'a>(nodes: &[&'a NodeInfo], uid: &str) -> impl Iterator<Item = &'a NodeInfo> {
     let sum = uid.bytes().fold(0usize, |sum, byte| {
         sum.wrapping_mul(31).wrapping_add(byte.into())
     });

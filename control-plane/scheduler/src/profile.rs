@@ -1,4 +1,6 @@
 //! A profile: the plugins for the pods that ask for one scheduler's name, with weights and settings.
+//!
+//! Upstream: `pkg/scheduler/profile`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

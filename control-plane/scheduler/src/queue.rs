@@ -2,6 +2,8 @@
 //!
 //! Pure: the time is handed in. A pod that did not fit sleeps until an event that one of the refusing plugins named, and
 //! not before its backoff has ended (1 s, doubling to 10 s), unless nobody else is ready.
+//!
+//! Upstream: `pkg/scheduler/backend/queue`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -11,11 +13,11 @@ use std::time::Duration;
 use api_client::ObjectKey;
 use tokio::time::Instant;
 
+use crate::cluster_events::ClusterEvents;
 use crate::pod_info::PodInfo;
-use crate::wakes::Wakes;
 
 /// A pod that nothing has woken is tried again after this long all the same.
-const MAX_UNSCHEDULABLE: Duration = Duration::from_secs(300);
+const MAX_IN_UNSCHEDULABLE_PODS: Duration = Duration::from_secs(300);
 /// Between two pods that are tried before their backoff has ended.
 const EARLY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -56,14 +58,14 @@ pub struct Waiting {
 }
 
 #[derive(Debug)]
-enum Place {
+enum SubQueue {
     Ready(Order),
     /// Ready at that time, or earlier where nobody else is.
     Woken(Instant),
     /// Ready at that time: something went wrong that had nothing to do with the cluster.
     Failed(Instant),
     Asleep {
-        wakes: Wakes,
+        events: ClusterEvents,
         backoff_until: Instant,
         retry_at: Instant,
     },
@@ -78,13 +80,13 @@ type Order = (Reverse<i32>, Instant, u64);
 #[derive(Debug, Default)]
 pub struct Queue {
     pub backoff: Backoff,
-    waiting: HashMap<ObjectKey, (Waiting, Place)>,
+    waiting: HashMap<ObjectKey, (Waiting, SubQueue)>,
     ready: BTreeSet<(Order, ObjectKey)>,
     woken: BTreeSet<(Instant, ObjectKey)>,
     /// All that become ready at a time.
     timers: BTreeSet<(Instant, ObjectKey)>,
     /// Sleeping pods by what may help them.
-    asleep: HashMap<Wakes, HashSet<ObjectKey>>,
+    asleep: HashMap<ClusterEvents, HashSet<ObjectKey>>,
     sequence: u64,
     last_early: Option<Instant>,
 }
@@ -103,12 +105,12 @@ impl Queue {
             },
         };
         match is_gated {
-            true => self.insert(waiting, Place::Gated),
+            true => self.insert(waiting, SubQueue::Gated),
             false => self.make_ready(waiting),
         }
     }
 
-    /// A newer form of a waiting pod that changes nothing about its chances (its status). Answers whether it waits.
+    /// A newer form of a waiting pod that changes nothing about its chances (its status). Returns whether it waits.
     pub fn refresh(&mut self, pod: Arc<PodInfo>) -> bool {
         let entry = self.waiting.get_mut(&pod.key);
         entry.map(|(waiting, _)| waiting.pod = pod).is_some()
@@ -146,24 +148,24 @@ impl Queue {
         timer.into_iter().chain(early).min()
     }
 
-    /// No node took the pod; `wakes` may help.
-    pub fn unschedulable(&mut self, waiting: Waiting, wakes: Wakes, now: Instant) {
-        let place = Place::Asleep {
-            wakes,
+    /// No node took the pod; `events` may help.
+    pub fn unschedulable(&mut self, waiting: Waiting, events: ClusterEvents, now: Instant) {
+        let sub_queue = SubQueue::Asleep {
+            events,
             backoff_until: now + self.backoff.after(waiting.tries),
-            retry_at: now + MAX_UNSCHEDULABLE,
+            retry_at: now + MAX_IN_UNSCHEDULABLE_PODS,
         };
-        self.insert(waiting, place);
+        self.insert(waiting, sub_queue);
     }
 
-    /// The try failed for a reason that lies outside the pod: try again soon.
+    /// The try failed for a reason outside the pod: try again soon.
     pub fn back_off(&mut self, waiting: Waiting, now: Instant) {
         let until = now + self.backoff.after(waiting.tries);
-        self.insert(waiting, Place::Failed(until));
+        self.insert(waiting, SubQueue::Failed(until));
     }
 
     /// Something happened that may help some of the pods that did not fit.
-    pub fn wake(&mut self, event: Wakes, now: Instant) {
+    pub fn wake(&mut self, event: ClusterEvents, now: Instant) {
         let hopeful = self.asleep.iter().filter(|(w, _)| w.intersects(event));
         let keys = hopeful.flat_map(|(_, keys)| keys).cloned();
         for key in keys.collect::<Vec<_>>() {
@@ -172,17 +174,17 @@ impl Queue {
     }
 
     /// Something happened that may help this pod.
-    pub fn wake_pod(&mut self, key: &ObjectKey, event: Wakes, now: Instant) {
-        let place = self.waiting.get(key).map(|(_, place)| place);
-        let Some(Place::Asleep {
-            wakes,
+    pub fn wake_pod(&mut self, key: &ObjectKey, event: ClusterEvents, now: Instant) {
+        let sub_queue = self.waiting.get(key).map(|(_, sub_queue)| sub_queue);
+        let Some(SubQueue::Asleep {
+            events,
             backoff_until,
             ..
-        }) = place
+        }) = sub_queue
         else {
             return;
         };
-        if !wakes.intersects(event) {
+        if !events.intersects(event) {
             return;
         }
         let backoff_until = *backoff_until;
@@ -190,7 +192,7 @@ impl Queue {
             return;
         };
         match backoff_until > now {
-            true => self.insert(waiting, Place::Woken(backoff_until)),
+            true => self.insert(waiting, SubQueue::Woken(backoff_until)),
             false => self.make_ready(waiting),
         }
     }
@@ -210,62 +212,62 @@ impl Queue {
     fn make_ready(&mut self, waiting: Waiting) {
         self.sequence += 1;
         let order = (Reverse(waiting.pod.priority), waiting.since, self.sequence);
-        self.insert(waiting, Place::Ready(order));
+        self.insert(waiting, SubQueue::Ready(order));
     }
 
-    fn insert(&mut self, waiting: Waiting, place: Place) {
+    fn insert(&mut self, waiting: Waiting, sub_queue: SubQueue) {
         let key = waiting.pod.key.clone();
-        // A pod waits at one place: `pop` would stop for ever at an entry that was left behind.
+        // A pod is in one sub-queue: `pop` would stop for ever at an entry that was left behind.
         self.take(&key);
-        match &place {
-            Place::Ready(order) => {
+        match &sub_queue {
+            SubQueue::Ready(order) => {
                 self.ready.insert((*order, key.clone()));
             }
-            Place::Woken(at) => {
+            SubQueue::Woken(at) => {
                 self.woken.insert((*at, key.clone()));
                 self.timers.insert((*at, key.clone()));
             }
-            Place::Failed(at) => {
+            SubQueue::Failed(at) => {
                 self.timers.insert((*at, key.clone()));
             }
-            Place::Asleep {
-                wakes, retry_at, ..
+            SubQueue::Asleep {
+                events, retry_at, ..
             } => {
-                self.asleep.entry(*wakes).or_default().insert(key.clone());
+                self.asleep.entry(*events).or_default().insert(key.clone());
                 self.timers.insert((*retry_at, key.clone()));
             }
-            Place::Gated => {}
+            SubQueue::Gated => {}
         }
-        self.waiting.insert(key, (waiting, place));
+        self.waiting.insert(key, (waiting, sub_queue));
     }
 
-    fn take(&mut self, key: &ObjectKey) -> Option<(Waiting, Place)> {
-        let (waiting, place) = self.waiting.remove(key)?;
-        match &place {
-            Place::Ready(order) => {
+    fn take(&mut self, key: &ObjectKey) -> Option<(Waiting, SubQueue)> {
+        let (waiting, sub_queue) = self.waiting.remove(key)?;
+        match &sub_queue {
+            SubQueue::Ready(order) => {
                 self.ready.remove(&(*order, key.clone()));
             }
-            Place::Woken(at) => {
+            SubQueue::Woken(at) => {
                 self.woken.remove(&(*at, key.clone()));
                 self.timers.remove(&(*at, key.clone()));
             }
-            Place::Failed(at) => {
+            SubQueue::Failed(at) => {
                 self.timers.remove(&(*at, key.clone()));
             }
-            Place::Asleep {
-                wakes, retry_at, ..
+            SubQueue::Asleep {
+                events, retry_at, ..
             } => {
                 self.timers.remove(&(*retry_at, key.clone()));
-                if let Some(keys) = self.asleep.get_mut(wakes) {
+                if let Some(keys) = self.asleep.get_mut(events) {
                     keys.remove(key);
                     if keys.is_empty() {
-                        self.asleep.remove(wakes);
+                        self.asleep.remove(events);
                     }
                 }
             }
-            Place::Gated => {}
+            SubQueue::Gated => {}
         }
-        Some((waiting, place))
+        Some((waiting, sub_queue))
     }
 }
 
@@ -304,14 +306,14 @@ mod tests {
         let later = |milliseconds| now + Duration::from_millis(milliseconds);
         queue.add(pod("a", 0), now);
         let waiting = queue.pop(now).unwrap();
-        queue.unschedulable(waiting, Wakes::NODE, now);
-        queue.wake(Wakes::POD_GONE, now);
+        queue.unschedulable(waiting, ClusterEvents::NODE, now);
+        queue.wake(ClusterEvents::POD_DELETED, now);
         assert_eq!(
             popped(&mut queue, later(20_000)),
             None,
             "that does not help"
         );
-        queue.wake(Wakes::NODE_TAINTS, now);
+        queue.wake(ClusterEvents::NODE_TAINTS, now);
         assert_eq!(
             popped(&mut queue, later(1)),
             Some("a".into()),
@@ -326,9 +328,9 @@ mod tests {
         for name in ["a", "b", "c"] {
             queue.add(pod(name, 0), now);
             let waiting = queue.pop(now).unwrap();
-            queue.unschedulable(waiting, Wakes::NODE, now);
+            queue.unschedulable(waiting, ClusterEvents::NODE, now);
         }
-        queue.wake(Wakes::NODE, now);
+        queue.wake(ClusterEvents::NODE, now);
         queue.add(pod("new", 0), now);
         let mut order = Vec::new();
         for at in [0, 0, 5, 10] {
@@ -360,7 +362,7 @@ mod tests {
         for seconds in [1, 2, 4, 8, 10, 10] {
             let waiting = queue.pop(now).unwrap();
             queue.back_off(waiting, now);
-            queue.wake(Wakes::NODE, now);
+            queue.wake(ClusterEvents::NODE, now);
             let end = now + Duration::from_secs(seconds);
             assert!(queue.pop(end - Duration::from_millis(1)).is_none());
             assert_eq!(queue.next_deadline(), Some(end));

@@ -1,7 +1,9 @@
 //! Ranks the nodes that can take a pod: each plugin gives points, the sum decides.
+//!
+//! Upstream: `pkg/scheduler/schedule_one.go`.
 
+use crate::equivalence_cache::{EquivalenceClass, Scores};
 use crate::framework::{Cycle, MAX_SCORE, NodeScore, Normalize, Score};
-use crate::memo::{Class, Scores};
 use crate::node_info::NodeInfo;
 use crate::plugins::LOCAL;
 use crate::profile::Profile;
@@ -10,7 +12,7 @@ use crate::profile::Profile;
 pub fn best<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
-    class: &mut Class,
+    class: &mut EquivalenceClass,
     nodes: &[&'a NodeInfo],
 ) -> &'a NodeInfo {
     if let [only] = nodes {

@@ -1,9 +1,13 @@
 //! Amounts of resources, in the units that the scheduler counts in.
+//!
+//! Upstream: `pkg/scheduler/framework/types.go`.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 
-use api_machinery::Quantity;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
+use component_helpers::resource::{self, Options};
+use component_helpers::{Quantity, QuantityFormat};
+use corev1_helpers::TypedPod;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 /// What a container without a CPU request is counted with when nodes are scored (100 millicores).
@@ -60,23 +64,22 @@ impl Resources {
     pub fn from_map(map: &BTreeMap<String, ApiQuantity>) -> Self {
         let mut resources = Self::default();
         for (name, quantity) in map {
-            resources.set(name, quantity);
+            // A quantity that does not parse cannot be in the store; it counts as nothing.
+            if let Ok(quantity) = Quantity::parse(&quantity.0) {
+                resources.set(name, quantity);
+            }
         }
         resources
     }
 
-    fn set(&mut self, name: &str, quantity: &ApiQuantity) {
-        // A quantity that does not parse cannot be in the store; it counts as nothing.
-        let Ok(parsed) = Quantity::parse(&quantity.0) else {
-            return;
-        };
+    fn set(&mut self, name: &str, quantity: Quantity) {
         match name {
-            "cpu" => self.cpu_milli = clamp(parsed.milli_value()),
-            "memory" => self.memory = clamp(parsed.value()),
-            "ephemeral-storage" => self.ephemeral_storage = clamp(parsed.value()),
-            "pods" => self.pods = clamp(parsed.value()),
+            "cpu" => self.cpu_milli = quantity.milli_value(),
+            "memory" => self.memory = quantity.value(),
+            "ephemeral-storage" => self.ephemeral_storage = quantity.value(),
+            "pods" => self.pods = quantity.value(),
             _ => {
-                self.others.insert(name.to_owned(), clamp(parsed.value()));
+                self.others.insert(name.to_owned(), quantity.value());
             }
         }
     }
@@ -113,167 +116,31 @@ impl Resources {
     }
 }
 
-fn clamp(value: impl TryInto<i64>) -> i64 {
-    value.try_into().unwrap_or(i64::MAX)
-}
-
-fn requests(resources: Option<&ResourceRequirements>) -> Resources {
-    let requests = resources.and_then(|r| r.requests.as_ref());
-    requests.map(Resources::from_map).unwrap_or_default()
-}
-
-/// What a pod's containers have, as its node says.
-struct Held<'p> {
-    statuses: HashMap<&'p str, &'p ContainerStatus>,
-    /// The node can never give the pod what it asks for.
-    infeasible: bool,
-}
-
-impl<'p> Held<'p> {
-    fn of(pod: &'p Pod) -> Self {
-        let status = pod.status.as_ref();
-        // Other init containers have ended when the rest runs.
-        let sidecars = pod
-            .spec
-            .iter()
-            .flat_map(|s| s.init_containers.iter().flatten());
-        let sidecars = sidecars.filter(|container| is_sidecar(container));
-        let sidecars: HashSet<&str> = sidecars.map(|c| c.name.as_str()).collect();
-        let init = status
-            .into_iter()
-            .flat_map(|s| s.init_container_statuses.iter().flatten());
-        let init = init.filter(|status| sidecars.contains(status.name.as_str()));
-        let running = status
-            .into_iter()
-            .flat_map(|s| s.container_statuses.iter().flatten());
-        let mut conditions = status
-            .into_iter()
-            .flat_map(|s| s.conditions.iter().flatten());
-        Self {
-            statuses: running.chain(init).map(|s| (s.name.as_str(), s)).collect(),
-            infeasible: conditions.any(|c| {
-                c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible")
-            }),
-        }
-    }
-
-    /// While a node changes a container's size, the larger of what it asks for and what it has counts; what the node can
-    /// never give does not.
-    fn counted(
-        &self,
-        asked: Resources,
-        resources: Option<&ResourceRequirements>,
-        allocated: Option<&BTreeMap<String, ApiQuantity>>,
-    ) -> Resources {
-        if resources.is_none() {
-            return asked;
-        }
-        let mut held = requests(resources);
-        if let Some(allocated) = allocated {
-            held.raise_to(&Resources::from_map(allocated));
-        }
-        if !self.infeasible {
-            held.raise_to(&asked);
-        }
-        held
-    }
-}
-
-/// Whether an init container runs as long as the pod does.
-pub fn is_sidecar(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
-}
-
-fn requests_of(held: &Held<'_>, container: &Container) -> Resources {
-    let asked = requests(container.resources.as_ref());
-    match held.statuses.get(container.name.as_str()) {
-        Some(status) => {
-            let allocated = status.allocated_resources.as_ref();
-            held.counted(asked, status.resources.as_ref(), allocated)
-        }
-        None => asked,
-    }
-}
-
-/// What a container counts with in scoring: defaults stand in for what it does not ask for.
-fn scored_requests_of(held: &Held<'_>, container: &Container) -> Resources {
-    let mut requests = requests_of(held, container);
-    let asks = |name: &str| {
-        let map = container
-            .resources
-            .as_ref()
-            .and_then(|r| r.requests.as_ref());
-        map.is_some_and(|m| m.contains_key(name))
-    };
-    if !asks("cpu") {
-        requests.cpu_milli = DEFAULT_CPU_MILLI;
-    }
-    if !asks("memory") {
-        requests.memory = DEFAULT_MEMORY;
-    }
-    requests
-}
-
-/// What a whole pod asks for: its containers and sidecars together, or its largest init step where that is more.
-fn total(pod: &Pod, of: fn(&Held<'_>, &Container) -> Resources) -> Resources {
-    let mut running = Resources::default();
-    let Some(spec) = &pod.spec else {
-        return running;
-    };
-    let held = Held::of(pod);
-    spec.containers
-        .iter()
-        .for_each(|container| running.add(&of(&held, container)));
-    let mut sidecars = Resources::default();
-    let mut largest_step = Resources::default();
-    for container in spec.init_containers.iter().flatten() {
-        let mut step = of(&held, container);
-        if is_sidecar(container) {
-            sidecars.add(&step);
-            step = sidecars.clone();
-        } else {
-            step.add(&sidecars);
-        }
-        largest_step.raise_to(&step);
-    }
-    running.add(&sidecars);
-    running.raise_to(&largest_step);
-    whole_pod(pod, &held, &mut running);
-    if let Some(overhead) = &spec.overhead {
-        running.add(&Resources::from_map(overhead));
-    }
-    running.pods = 1;
-    running
-}
-
-/// What is set for the pod as a whole stands in place of its containers' sum.
-fn whole_pod(pod: &Pod, held: &Held<'_>, total: &mut Resources) {
-    let resources = pod.spec.as_ref().and_then(|s| s.resources.as_ref());
-    let Some(asked) = resources.and_then(|r| r.requests.as_ref()) else {
-        return;
-    };
-    let status = pod.status.as_ref();
-    let whole = held.counted(
-        Resources::from_map(asked),
-        status.and_then(|s| s.resources.as_ref()),
-        status.and_then(|s| s.allocated_resources.as_ref()),
-    );
-    if asked.contains_key("cpu") {
-        total.cpu_milli = whole.cpu_milli;
-    }
-    if asked.contains_key("memory") {
-        total.memory = whole.memory;
-    }
-}
-
 /// What must be free on a node for the pod to fit.
 pub fn pod_requests(pod: &Pod) -> Resources {
-    total(pod, requests_of)
+    requests(pod, &[])
 }
 
-/// What the pod counts with when nodes are compared.
-pub fn pod_scored_requests(pod: &Pod) -> Resources {
-    total(pod, scored_requests_of)
+/// What the pod counts with when nodes are scored: defaults stand in for what a container does not request.
+pub fn pod_non_zero_requests(pod: &Pod) -> Resources {
+    let cpu = Quantity::from_milli(DEFAULT_CPU_MILLI, QuantityFormat::DecimalSi);
+    let memory = Quantity::from_integer(DEFAULT_MEMORY, QuantityFormat::BinarySi);
+    requests(pod, &[("cpu", cpu), ("memory", memory)])
+}
+
+fn requests(pod: &Pod, non_missing: &[(&str, Quantity)]) -> Resources {
+    let options = Options {
+        use_status_resources: true,
+        use_pod_level_status: true,
+        exclude_overhead: false,
+        non_missing,
+    };
+    let mut requests = Resources::default();
+    for (name, quantity) in resource::pod_requests(&TypedPod::new(pod), options) {
+        requests.set(&name, quantity);
+    }
+    requests.pods = 1;
+    requests
 }
 
 #[cfg(test)]
@@ -316,7 +183,7 @@ mod tests {
     fn scoring_counts_containers_without_requests() {
         let pod = pod(json!({"spec": {"containers": [{"name": "c"}]}}));
         assert_eq!(pod_requests(&pod).cpu_milli, 0);
-        assert_eq!(pod_scored_requests(&pod).cpu_milli, 100);
+        assert_eq!(pod_non_zero_requests(&pod).cpu_milli, 100);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! The scheduler at work: informers feed its state, one loop decides, all that takes time happens beside it.
 //!
 //! A pod is counted on its node from the moment of the decision, so that the next decision does not wait for the
-//! binding; a binding that fails takes it back.
+//! binding; a binding that fails forgets it.
+//!
+//! Upstream: `pkg/scheduler/scheduler.go`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,13 +16,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
+use crate::cluster_events::ClusterEvents;
 use crate::configuration::Configuration;
-use crate::framework::Effects;
-use crate::mirror::Mirror;
+use crate::event_handlers::EventHandlers;
+use crate::framework::Handle;
 use crate::profile::DEFAULT_NAME;
 use crate::state::{Decision, State};
-use crate::wakes::Wakes;
 
 /// Bindings under way at once.
 const BINDINGS_LIMIT: usize = 64;
@@ -31,9 +34,9 @@ pub struct Shared {
     /// Something may be ready in the queue.
     pub ready: Notify,
     /// What the scheduler itself uses.
-    pub effects: Effects,
+    pub handle: Handle,
     /// What is used for pods, by the name of their scheduler.
-    pub by_profile: HashMap<&'static str, Effects>,
+    pub by_profile: HashMap<&'static str, Handle>,
     pub pods: Informer<Pod>,
     pub bindings: Arc<Semaphore>,
     /// Ends with this term of leadership.
@@ -67,20 +70,20 @@ async fn run_loop(
     let recorder = EventRecorder::start(client.clone(), DEFAULT_NAME);
     let nodes = informers.get::<Node>();
     let pods = informers.get::<Pod>();
-    let effects = Effects {
+    let handle = Handle {
         args: Arc::default(),
         client: client.clone(),
         informers,
         recorder,
     };
-    for remark in &configuration.remarks {
-        tracing::info!("configuration of the scheduler: {remark}");
+    for warning in &configuration.warnings {
+        tracing::info!("scheduler configuration: {warning}");
     }
     let by_profile = configuration.profiles.iter().map(|profile| {
-        let own = Effects {
+        let own = Handle {
             args: profile.args.clone(),
             recorder: EventRecorder::start(client.clone(), profile.name),
-            ..effects.clone()
+            ..handle.clone()
         };
         (profile.name, own)
     });
@@ -88,13 +91,13 @@ async fn run_loop(
         state: Mutex::new(State::new(&configuration)),
         ready: Notify::new(),
         by_profile: by_profile.collect(),
-        effects,
+        handle,
         pods: pods.clone(),
         bindings: Arc::new(Semaphore::new(BINDINGS_LIMIT)),
         term: shutdown.clone(),
         ends: Mutex::default(),
     });
-    let mirrored = Mirror::start(shared.clone());
+    let synced = EventHandlers::start(shared.clone());
     nodes.on_change({
         let shared = shared.clone();
         move |change| shared.node_changed(change)
@@ -104,7 +107,7 @@ async fn run_loop(
         move |change| shared.pod_changed(change)
     });
     let work = async {
-        tokio::join!(mirrored, nodes.wait_synced(), pods.wait_synced());
+        tokio::join!(synced, nodes.wait_synced(), pods.wait_synced());
         tracing::info!("scheduler started");
         shared.schedule_forever().await;
     };
@@ -113,17 +116,17 @@ async fn run_loop(
 
 impl Shared {
     /// Changes the state and wakes the pods that the change may help.
-    pub fn change(&self, apply: impl FnOnce(&mut State) -> Wakes) {
+    pub fn change(&self, apply: impl FnOnce(&mut State) -> ClusterEvents) {
         let mut state = self.state.lock();
-        let wakes = apply(&mut state);
+        let events = apply(&mut state);
         let pods = std::mem::take(&mut state.cluster.woken);
-        if wakes.is_empty() && pods.is_empty() {
+        if events.is_empty() && pods.is_empty() {
             return;
         }
         let now = Instant::now();
-        state.queue.wake(wakes, now);
-        for (pod, wakes) in pods {
-            state.queue.wake_pod(&pod, wakes, now);
+        state.queue.wake(events, now);
+        for (pod, events) in pods {
+            state.queue.wake_pod(&pod, events, now);
         }
         self.ready.notify_one();
     }
@@ -147,10 +150,14 @@ impl Shared {
                     node,
                     tasks,
                 }) => {
-                    tokio::spawn(self.clone().bind(waiting, node, tasks, permit));
+                    let span = tracing::debug_span!("bind", pod = %waiting.pod.key, node);
+                    let binding = self.clone().bind(waiting, node, tasks, permit);
+                    tokio::spawn(binding.instrument(span));
                 }
-                Some(Decision::Wait(pod, unplaced)) => {
-                    tokio::spawn(self.clone().not_placed(pod, unplaced, permit));
+                Some(Decision::Wait(pod, failure)) => {
+                    let span = tracing::debug_span!("unschedulable", pod = %pod.key);
+                    let handling = self.clone().handle_failure(pod, failure, permit);
+                    tokio::spawn(handling.instrument(span));
                 }
                 None => match deadline {
                     None => ready.await,

@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use corev1_helpers::Labels;
+
 use crate::selector::Selector;
-use crate::terms::Labels;
 use crate::topology::{NodeId, Topology};
 
 /// Pods per node; nodes without any are absent.

@@ -1,8 +1,8 @@
 //! Label selectors, prepared: they can be compared and hashed, so that the same question of many pods is known as the same.
 
+use component_helpers::Operator;
+use corev1_helpers::Labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-
-use crate::terms::{Labels, holds};
 
 /// Which labels an object must have. The default selects nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -11,7 +11,8 @@ pub struct Selector(Option<Vec<Requirement>>);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Requirement {
     key: String,
-    operator: String,
+    /// None for an unknown one, which matches nothing.
+    operator: Option<Operator>,
     values: Vec<String>,
 }
 
@@ -19,7 +20,7 @@ impl Requirement {
     fn equal(key: &str, value: &str) -> Self {
         Self {
             key: key.to_owned(),
-            operator: "In".to_owned(),
+            operator: Some(Operator::In),
             values: vec![value.to_owned()],
         }
     }
@@ -34,7 +35,7 @@ impl Selector {
             let expressions = selector.match_expressions.iter().flatten();
             let expressions = expressions.map(|r| Requirement {
                 key: r.key.clone(),
-                operator: r.operator.clone(),
+                operator: Operator::of_label_selector(&r.operator),
                 values: r.values.clone().unwrap_or_default(),
             });
             labels.chain(expressions).collect()
@@ -67,14 +68,15 @@ impl Selector {
     pub fn matches(&self, labels: &Labels) -> bool {
         let matches = |r: &Requirement| {
             let actual = labels.get(&r.key).map(String::as_str);
-            holds(&r.operator, actual, &r.values)
+            let values = r.values.iter().map(String::as_str);
+            r.operator.is_some_and(|o| o.matches(actual, values))
         };
         self.0.as_ref().is_some_and(|all| all.iter().all(matches))
     }
 
     /// A label that everything has that is selected.
     pub fn anchor(&self) -> Option<(&str, &str)> {
-        let one = |r: &&Requirement| r.operator == "In" && r.values.len() == 1;
+        let one = |r: &&Requirement| r.operator == Some(Operator::In) && r.values.len() == 1;
         let found = self.0.as_ref()?.iter().find(one)?;
         Some((&found.key, &found.values[0]))
     }

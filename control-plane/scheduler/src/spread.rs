@@ -1,9 +1,11 @@
 //! Topology spread constraints, prepared.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/podtopologyspread/common.go`.
 
+use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 
 use crate::selector::Selector;
-use crate::terms::Labels;
 
 /// One constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use tokio::time::Instant;
 
 use crate::cache::Cluster;
 use crate::configuration::Configuration;
-use crate::decision::{Unplaced, schedule};
+use crate::decision::{Failure, schedule};
+use crate::equivalence_cache::EquivalenceCache;
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, Task};
-use crate::memo::Memo;
 use crate::plugins::RESERVES;
 use crate::pod_info::PodInfo;
 use crate::profile::{Profile, Profiles};
@@ -21,7 +21,7 @@ pub struct State {
     pub cluster: Cluster,
     pub queue: Queue,
     pub profiles: Profiles,
-    memo: Memo,
+    equivalence_cache: EquivalenceCache,
     /// Rotates the order in which nodes are looked at.
     start: usize,
 }
@@ -35,7 +35,7 @@ pub enum Decision {
         tasks: Vec<(&'static str, Task)>,
     },
     /// The pod is back in the queue.
-    Wait(Arc<PodInfo>, Box<Unplaced>),
+    Wait(Arc<PodInfo>, Box<Failure>),
 }
 
 impl State {
@@ -48,7 +48,7 @@ impl State {
         state
     }
 
-    /// The profile for the pod; none if another scheduler places it.
+    /// The profile for the pod; none if another scheduler is responsible.
     pub fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
         let name = pod.spec().and_then(|s| s.scheduler_name.as_deref());
         self.profiles.get(name)
@@ -57,6 +57,7 @@ impl State {
     /// Takes the next pod and decides; a placed pod is counted on its node at once.
     pub fn decide(&mut self, now: Instant) -> Option<Decision> {
         let waiting = self.queue.pop(now)?;
+        let _span = tracing::debug_span!("schedule", pod = %waiting.pod.key).entered();
         let profile = self.profile(&waiting.pod)?.clone();
         self.cluster.arrange();
         let cycle = Cycle {
@@ -64,7 +65,7 @@ impl State {
             cluster: &self.cluster,
             args: &profile.args,
         };
-        let placed = schedule(cycle, &profile, &mut self.memo, self.start);
+        let placed = schedule(cycle, &profile, &mut self.equivalence_cache, self.start);
         let reserved = placed.and_then(|(node, next)| {
             self.start = next;
             let tasks = self.reserve(&profile, &waiting.pod, &node)?;
@@ -76,14 +77,14 @@ impl State {
                 node,
                 tasks,
             },
-            Err(unplaced) => {
+            Err(failure) => {
                 let pod = waiting.pod.clone();
-                if let Some(node) = &unplaced.nominated {
+                if let Some(node) = &failure.nominated {
                     self.cluster.nominated.set(pod.clone(), node);
                 }
-                let wakes = unplaced.error.wakes;
-                self.queue.unschedulable(waiting, wakes, now);
-                Decision::Wait(pod, unplaced)
+                let events = failure.error.events;
+                self.queue.unschedulable(waiting, events, now);
+                Decision::Wait(pod, failure)
             }
         })
     }
@@ -93,29 +94,29 @@ impl State {
         profile: &Profile,
         pod: &Arc<PodInfo>,
         node: &str,
-    ) -> Result<Vec<(&'static str, Task)>, Box<Unplaced>> {
-        self.cluster.place(pod.clone(), node);
+    ) -> Result<Vec<(&'static str, Task)>, Box<Failure>> {
+        self.cluster.add_pod(pod.clone(), node);
         let mut tasks = Vec::new();
         for row in &profile.reserves {
             match (row.reserve)(&mut self.cluster, pod, node) {
                 Ok(task) => tasks.extend(task.map(|task| (row.name, task))),
-                Err(refusal) => {
+                Err(rejection) => {
                     self.forget(pod, node);
-                    return Err(Box::new(Unplaced {
-                        error: FitError::of_reservation(pod, row.name, refusal),
-                        ..Unplaced::default()
+                    return Err(Box::new(Failure {
+                        error: FitError::of_reservation(pod, row.name, rejection),
+                        ..Failure::default()
                     }));
                 }
             }
         }
-        // Whoever has a place needs no promise.
+        // An assumed pod needs no nomination.
         self.cluster.nominated.remove(&pod.key);
         Ok(tasks)
     }
 
     /// The pod will not be bound to the node that was chosen for it.
     pub fn forget(&mut self, pod: &PodInfo, node: &str) {
-        // Its successor of the same name may have a place and volumes already.
+        // Its successor of the same name may have a node and volumes already.
         let counted = self.cluster.counted(&pod.key);
         if counted.is_some_and(|other| other.uid != pod.uid) {
             return;

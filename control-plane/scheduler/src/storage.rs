@@ -1,15 +1,17 @@
 //! What the scheduler knows about volumes: the part of the cluster that the volume plugins ask.
 //!
-//! Pure: claims, volumes, classes and what drivers tell about nodes come from informers, and beside them stands what was
-//! promised to pods that are about to be bound. All of it is kept so that a look at one node costs the same in a cluster of
+//! Pure: claims, volumes, classes and what drivers report about nodes come from informers, and beside them stands what was
+//! assumed for pods that are about to be bound. All of it is kept so that a look at one node costs the same in a cluster of
 //! five nodes and in one of five thousand.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/volumebinding`.
 
 mod attached;
 mod by_node;
+mod capacities;
 mod changes;
 mod in_use;
-mod needs;
-mod pools;
+mod pod_claims;
 mod reserved;
 mod sources;
 #[cfg(test)]
@@ -27,15 +29,15 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass};
 use tokio::sync::Notify;
 
 use crate::pod_info::PodInfo;
+use capacities::StorageCapacities;
 use in_use::InUse;
-use pools::Pools;
 use reserved::Reserved;
 use volumes::Volumes;
 use waiters::Waiters;
 
 pub use attached::Attached;
-pub use changes::follow;
-pub use needs::Needs;
+pub use changes::watch;
+pub use pod_claims::PodVolumeClaims;
 pub use sources::not_found;
 
 /// Volumes and who uses them.
@@ -46,7 +48,7 @@ pub struct Storage {
     classes: HashMap<String, Arc<StorageClass>>,
     drivers: HashMap<String, Arc<CSIDriver>>,
     csi_nodes: HashMap<String, Arc<CSINode>>,
-    pools: Pools,
+    capacities: StorageCapacities,
     in_use: InUse,
     reserved: Reserved,
     waiters: Waiters,
@@ -54,11 +56,11 @@ pub struct Storage {
 
 impl Storage {
     /// The pod is counted on the node from now on.
-    pub fn place(&mut self, pod: &Arc<PodInfo>, node: &str) {
-        self.in_use.place(claims_of(&pod.pod), node);
+    pub fn add_pod(&mut self, pod: &Arc<PodInfo>, node: &str) {
+        self.in_use.add(claims_of(&pod.pod), node);
     }
 
-    /// The pod is no longer counted on the node, or is about to be counted anew: now it is bound.
+    /// The pod is no longer counted on the node, or is about to be counted again: now it is bound.
     pub fn remove(&mut self, pod: &PodInfo, node: &str) {
         self.in_use.remove(claims_of(&pod.pod), node);
         self.reserved.release(&pod.key);
@@ -76,22 +78,22 @@ impl Storage {
         self.classes.get(name).map(AsRef::as_ref)
     }
 
-    /// Nobody else is given what was found for the pod's claims on the node. The answer tells whenever something about them,
+    /// Nobody else is given what was found for the pod's claims on the node. The result signals whenever something about them,
     /// the node or the pod changes.
-    pub fn promise(
+    pub fn assume(
         &mut self,
         pod: &ObjectKey,
         node: &str,
         found: &[(PersistentVolumeClaim, Option<PersistentVolume>)],
     ) -> Arc<Notify> {
         let name = |volume: &PersistentVolume| volume.metadata.name.clone();
-        let promises = found
+        let bindings = found
             .iter()
             .map(|(claim, volume)| (ObjectKey::of(claim), volume.as_ref().and_then(name)));
-        self.reserved.promise(pod, node, promises.collect())
+        self.reserved.assume(pod, node, bindings.collect())
     }
 
-    /// Ends what was promised to the pod.
+    /// Reverts the pod's assumed bindings.
     pub fn release(&mut self, pod: &ObjectKey) {
         self.reserved.release(pod);
     }

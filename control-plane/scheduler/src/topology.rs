@@ -1,4 +1,4 @@
-//! Where nodes lie: the domains that one label divides them into, numbered.
+//! Topology domains: the groups of nodes that share the value of one label, numbered.
 
 use std::collections::HashMap;
 

@@ -1,18 +1,20 @@
 //! Which pods belong together: what Services and the owners of pods select. Pods without constraints of their own are
 //! spread by it.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/helper/spread.go`.
 
 use std::collections::HashMap;
 
 use api_client::{Change, Kind};
+use corev1_helpers::Labels;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::mirror::Mirror;
+use crate::cluster_events::ClusterEvents;
+use crate::event_handlers::EventHandlers;
 use crate::pod_info::PodInfo;
 use crate::selector::Selector;
-use crate::terms::Labels;
-use crate::wakes::Wakes;
 
 /// Selectors of Services by namespace and name, and of owners by uid.
 #[derive(Debug, Default)]
@@ -79,20 +81,20 @@ fn is_new<K: Kind>(change: &Change<K>) -> bool {
     }
 }
 
-fn follow_owners<K: Kind>(mirror: &mut Mirror, selector: fn(&K) -> Selector) {
-    mirror.follow_some::<K>(is_new, move |cluster, change| {
+fn watch_owners<K: Kind>(handlers: &mut EventHandlers, selector: fn(&K) -> Selector) {
+    handlers.watch_filtered::<K>(is_new, move |cluster, change| {
         let uid = uid(change.object().metadata());
         let selector = match change {
             Change::Applied { new, .. } => Some(selector(new)),
             Change::Deleted(_) => None,
         };
         cluster.workloads.set_owner(uid, selector);
-        Wakes::NONE
+        ClusterEvents::NONE
     });
 }
 
-pub fn follow(mirror: &mut Mirror) {
-    mirror.follow::<Service>(|cluster, change| {
+pub fn watch(handlers: &mut EventHandlers) {
+    handlers.watch::<Service>(|cluster, change| {
         let service = change.object();
         let selector = match change {
             Change::Applied { new, .. } => new.spec.as_ref().and_then(|s| s.selector.clone()),
@@ -102,15 +104,15 @@ pub fn follow(mirror: &mut Mirror) {
         let [namespace, name] =
             [&meta.namespace, &meta.name].map(|s| s.as_deref().unwrap_or_default());
         cluster.workloads.set_service(namespace, name, selector);
-        Wakes::NONE
+        ClusterEvents::NONE
     });
-    follow_owners::<ReplicaSet>(mirror, |set| {
+    watch_owners::<ReplicaSet>(handlers, |set| {
         Selector::of(set.spec.as_ref().map(|spec| &spec.selector))
     });
-    follow_owners::<StatefulSet>(mirror, |set| {
+    watch_owners::<StatefulSet>(handlers, |set| {
         Selector::of(set.spec.as_ref().map(|spec| &spec.selector))
     });
-    follow_owners::<ReplicationController>(mirror, |controller| {
+    watch_owners::<ReplicationController>(handlers, |controller| {
         let selector = controller.spec.as_ref().and_then(|s| s.selector.as_ref());
         selector.map_or_else(Selector::default, Selector::equal)
     });

@@ -1,6 +1,6 @@
 //! Names that claims, volumes and classes carry for those who bind, provision and delete. All are upstream's.
 
-/// On a claim: binding has finished once. Its absence later means that somebody wants it to be bound anew.
+/// On a claim: binding has finished once. Its absence later means that somebody wants it to be bound again.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// On a claim or volume: the reference to the other one was written by Kubernetes, not by a user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";

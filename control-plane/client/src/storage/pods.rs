@@ -1,4 +1,6 @@
 //! The claims that a pod uses.
+//!
+//! Upstream: `staging/src/k8s.io/component-helpers/storage/ephemeral`.
 
 use std::borrow::Cow;
 

@@ -3,16 +3,16 @@
 use std::borrow::Borrow;
 
 use api_machinery::Quantity;
+use corev1_helpers::selector_matches;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
 
 use super::{capacity, claim_class, claim_ref, is_reserved, requested, volume_class, volume_phase};
-use crate::terms::selector_matches;
 
 const FILESYSTEM: &str = "Filesystem";
 
 /// Why a volume does not suit a claim, in upstream's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Misfit<'a> {
+pub enum VolumeMismatch<'a> {
     #[error("the volume is marked for deletion {0:?}")]
     Deleted(&'a str),
     #[error("requested PV is too small")]
@@ -29,14 +29,14 @@ pub enum Misfit<'a> {
 
 /// The volumes that a claim may be bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Suitable<V> {
+pub enum MatchingVolumes<V> {
     /// A volume is kept for the claim: this one and no other.
     Reserved(V),
     /// Volumes that nobody has, the smallest first.
     Free(Vec<V>),
 }
 
-impl<V> Suitable<V> {
+impl<V> MatchingVolumes<V> {
     /// The best first.
     pub fn candidates(&self) -> &[V] {
         match self {
@@ -53,8 +53,8 @@ impl<V> Suitable<V> {
 pub fn fit<'a>(
     volume: &'a PersistentVolume,
     claim: &PersistentVolumeClaim,
-) -> Result<(), Misfit<'a>> {
-    let found = Demand::of(claim).misfits(volume).next();
+) -> Result<(), VolumeMismatch<'a>> {
+    let found = ClaimRequest::of(claim).mismatches(volume).next();
     found.map_or(Ok(()), Err)
 }
 
@@ -62,45 +62,47 @@ pub fn fit<'a>(
 pub fn suitable<V: Borrow<PersistentVolume>>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = V>,
-) -> Suitable<V> {
-    let demand = Demand::of(claim);
+) -> MatchingVolumes<V> {
+    let request = ClaimRequest::of(claim);
     let mut reserved: Option<V> = None;
     let mut free = Vec::new();
     for candidate in volumes {
         let volume: &PersistentVolume = candidate.borrow();
         if is_reserved(volume, claim) {
             // Who keeps a volume for a claim means it, whatever class it is of.
-            let suits = demand.misfits(volume).all(|m| m == Misfit::Class);
-            // A binding that has begun goes before a wish.
+            let suits = request
+                .mismatches(volume)
+                .all(|m| m == VolumeMismatch::Class);
+            // A binding that has begun goes before a mere `claimRef`.
             let is_begun = claim_ref(volume).is_some_and(|r| r.uid == claim.metadata.uid);
             if suits && (reserved.is_none() || is_begun) {
                 reserved = Some(candidate);
             }
-        } else if demand.takes(volume) {
+        } else if request.matches_available(volume) {
             free.push((capacity(volume), candidate));
         }
     }
     if let Some(volume) = reserved {
-        return Suitable::Reserved(volume);
+        return MatchingVolumes::Reserved(volume);
     }
     free.sort_by_key(|(capacity, _)| *capacity);
-    Suitable::Free(free.into_iter().map(|(_, volume)| volume).collect())
+    MatchingVolumes::Free(free.into_iter().map(|(_, volume)| volume).collect())
 }
 
 /// What a claim asks of a volume, read once for many of them.
-struct Demand<'a> {
+struct ClaimRequest<'a> {
     claim: &'a PersistentVolumeClaim,
     storage: Quantity,
 }
 
-impl<'a> Demand<'a> {
+impl<'a> ClaimRequest<'a> {
     fn of(claim: &'a PersistentVolumeClaim) -> Self {
         let storage = requested(claim);
         Self { claim, storage }
     }
 
     /// Whether nobody has the volume and all of it suits. Only volumes that say so are free: others are about to change.
-    fn takes(&self, volume: &PersistentVolume) -> bool {
+    fn matches_available(&self, volume: &PersistentVolume) -> bool {
         let spec = self.claim.spec.as_ref();
         let selector = spec.and_then(|s| s.selector.as_ref());
         let labels = volume.metadata.labels.as_ref();
@@ -109,10 +111,13 @@ impl<'a> Demand<'a> {
             && selector.is_none_or(|selector| {
                 selector_matches(Some(selector), labels.unwrap_or(&Default::default()))
             })
-            && self.misfits(volume).next().is_none()
+            && self.mismatches(volume).next().is_none()
     }
 
-    fn misfits<'v>(&self, volume: &'v PersistentVolume) -> impl Iterator<Item = Misfit<'v>> {
+    fn mismatches<'v>(
+        &self,
+        volume: &'v PersistentVolume,
+    ) -> impl Iterator<Item = VolumeMismatch<'v>> {
         let asked = self.claim.spec.as_ref();
         let offered = volume.spec.as_ref();
         let attributes_class = (
@@ -124,21 +129,21 @@ impl<'a> Demand<'a> {
         let reasons = [
             (
                 volume.metadata.deletion_timestamp.is_some(),
-                Misfit::Deleted(name),
+                VolumeMismatch::Deleted(name),
             ),
-            (capacity(volume) < self.storage, Misfit::Size),
+            (capacity(volume) < self.storage, VolumeMismatch::Size),
             (
                 claim_class(self.claim).unwrap_or_default() != volume_class(volume),
-                Misfit::Class,
+                VolumeMismatch::Class,
             ),
             (
                 attributes_class.0.unwrap_or_default() != attributes_class.1.unwrap_or_default(),
-                Misfit::AttributesClass,
+                VolumeMismatch::AttributesClass,
             ),
-            (!is_of_same_mode(volume, self.claim), Misfit::Mode),
+            (!is_of_same_mode(volume, self.claim), VolumeMismatch::Mode),
             (
                 !offers_all(offered, access.unwrap_or_default()),
-                Misfit::Access,
+                VolumeMismatch::Access,
             ),
         ];
         let found = reasons.into_iter().filter(|(is_wrong, _)| *is_wrong);

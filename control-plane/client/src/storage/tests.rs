@@ -26,8 +26,8 @@ fn suits(claim: &PersistentVolumeClaim, volumes: &[PersistentVolume]) -> String 
     let names = names.map(|v| v.metadata.name.as_deref().unwrap_or_default());
     let names = names.collect::<Vec<_>>().join(" ");
     match suitable {
-        Suitable::Reserved(_) => format!("reserved {names}"),
-        Suitable::Free(_) => format!("free {names}"),
+        MatchingVolumes::Reserved(_) => format!("reserved {names}"),
+        MatchingVolumes::Free(_) => format!("free {names}"),
     }
 }
 

@@ -1,4 +1,6 @@
 //! The file as it is written.
+//!
+//! Upstream: `staging/src/k8s.io/kube-scheduler/config/v1`.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +31,7 @@ pub struct Document {
 
 impl Document {
     /// Says of what is written that it has no effect.
-    pub fn remarks(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<String> {
         let fields = [
             ("parallelism", &self.parallelism),
             ("leaderElection", &self.leader_election),
@@ -42,9 +44,9 @@ impl Document {
             ("delayCacheUntilActive", &self.delay_cache_until_active),
         ];
         let written = fields.iter().filter(|(_, value)| value.is_some());
-        let remark =
+        let warning =
             |name: &str| format!("{name}: has no effect, the scheduler is part of the server");
-        written.map(|(name, _)| remark(name)).collect()
+        written.map(|(name, _)| warning(name)).collect()
     }
 }
 

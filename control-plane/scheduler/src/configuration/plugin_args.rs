@@ -1,4 +1,6 @@
 //! Settings of plugins: `pluginConfig` of a profile.
+//!
+//! Upstream: `pkg/scheduler/apis/config/validation/validation_pluginargs.go`.
 
 mod resources;
 
@@ -11,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::document::PluginConfig;
-use super::plugin_sets::{exists, is_lacking, unknown};
+use super::plugin_sets::{exists, is_unimplemented, unknown};
 use crate::args::Args;
 use crate::spread::Constraint;
 
@@ -33,7 +35,7 @@ static TABLE: &[(&str, Read)] = &[
 pub fn read(
     configs: &[PluginConfig],
     path: &FieldPath<'_>,
-    remarks: &mut Vec<String>,
+    warnings: &mut Vec<String>,
     errors: &mut Errors,
 ) -> Args {
     let mut args = Args::default();
@@ -46,8 +48,8 @@ pub fn read(
         }
         match TABLE.iter().find(|(plugin, _)| *plugin == name) {
             Some((_, read)) => read(&config.args, &path.child("args"), &mut args, errors),
-            None if is_lacking(name) => {
-                remarks.push(format!(
+            None if is_unimplemented(name) => {
+                warnings.push(format!(
                     "{path}: has no effect, this scheduler has no plugin {name}"
                 ));
             }
@@ -81,7 +83,7 @@ fn decode<T: DeserializeOwned + Default>(
     })
 }
 
-/// The number, or an error if it lies outside of the range.
+/// The number, or an error if it is out of range.
 fn within(
     value: Option<i64>,
     default: i64,
@@ -109,18 +111,18 @@ struct Preemption {
 }
 
 fn preemption(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: Preemption = decode(value, path, errors);
+    let cached: Preemption = decode(value, path, errors);
     let [percentage, absolute] = ["minCandidateNodesPercentage", "minCandidateNodesAbsolute"];
     let (percent, number) = (
         within(
-            said.min_candidate_nodes_percentage,
+            cached.min_candidate_nodes_percentage,
             10,
             0..=100,
             &path.child(percentage),
             errors,
         ),
         within(
-            said.min_candidate_nodes_absolute,
+            cached.min_candidate_nodes_absolute,
             100,
             0..=i64::MAX,
             &path.child(absolute),
@@ -147,11 +149,11 @@ struct PodAffinity {
 }
 
 fn pod_affinity(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: PodAffinity = decode(value, path, errors);
+    let cached: PodAffinity = decode(value, path, errors);
     let weight = path.child("hardPodAffinityWeight");
     args.pod_affinity.hard_weight =
-        within(said.hard_pod_affinity_weight, 1, 0..=100, &weight, errors);
-    args.pod_affinity.ignores_wishes_of_others = said.ignore_preferred_terms_of_existing_pods;
+        within(cached.hard_pod_affinity_weight, 1, 0..=100, &weight, errors);
+    args.pod_affinity.ignores_wishes_of_others = cached.ignore_preferred_terms_of_existing_pods;
 }
 
 #[derive(Default, Deserialize)]
@@ -161,8 +163,8 @@ struct AddedAffinity {
 }
 
 fn node_affinity(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: AddedAffinity = decode(value, path, errors);
-    let Some(added) = said.added_affinity else {
+    let cached: AddedAffinity = decode(value, path, errors);
+    let Some(added) = cached.added_affinity else {
         return;
     };
     let path = path.child("addedAffinity");
@@ -227,13 +229,13 @@ struct Spread {
 }
 
 fn spread(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: Spread = decode(value, path, errors);
+    let cached: Spread = decode(value, path, errors);
     let kind = path.child("defaultingType");
-    match said.defaulting_type.as_deref() {
+    match cached.defaulting_type.as_deref() {
         Some("List") => {}
-        None | Some("System" | "") if said.default_constraints.is_empty() => return,
+        None | Some("System" | "") if cached.default_constraints.is_empty() => return,
         None | Some("System" | "") => {
-            let detail = "when .defaultConstraints are not empty; say List";
+            let detail = "when .defaultConstraints are not empty; use List";
             return errors.push(FieldError::invalid(&kind, "System", detail));
         }
         Some(other) => {
@@ -241,31 +243,36 @@ fn spread(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Err
         }
     }
     let list = path.child("defaultConstraints");
-    let constraints = said.default_constraints.iter().enumerate().map(|(at, c)| {
-        let path = list.index(at);
-        within(
-            Some(c.max_skew.into()),
-            1,
-            1..=i64::MAX,
-            &path.child("maxSkew"),
-            errors,
-        );
-        let wrong = qualified_name_errors(&c.topology_key).into_iter();
-        let key = path.child("topologyKey");
-        errors
-            .extend(wrong.map(|detail| FieldError::invalid(&key, c.topology_key.as_str(), detail)));
-        let actions = ["DoNotSchedule", "ScheduleAnyway"];
-        let action = c.when_unsatisfiable.as_str();
-        if !actions.contains(&action) {
-            let path = path.child("whenUnsatisfiable");
-            errors.push(FieldError::not_supported(&path, action, &actions));
-        }
-        if c.label_selector.is_some() {
-            let detail = "constraint must not define a selector, as they deduced for each pod";
-            errors.push(FieldError::forbidden(&path.child("labelSelector"), detail));
-        }
-        Constraint::new(c, &Default::default())
-    });
+    let constraints = cached
+        .default_constraints
+        .iter()
+        .enumerate()
+        .map(|(at, c)| {
+            let path = list.index(at);
+            within(
+                Some(c.max_skew.into()),
+                1,
+                1..=i64::MAX,
+                &path.child("maxSkew"),
+                errors,
+            );
+            let wrong = qualified_name_errors(&c.topology_key).into_iter();
+            let key = path.child("topologyKey");
+            errors.extend(
+                wrong.map(|detail| FieldError::invalid(&key, c.topology_key.as_str(), detail)),
+            );
+            let actions = ["DoNotSchedule", "ScheduleAnyway"];
+            let action = c.when_unsatisfiable.as_str();
+            if !actions.contains(&action) {
+                let path = path.child("whenUnsatisfiable");
+                errors.push(FieldError::not_supported(&path, action, &actions));
+            }
+            if c.label_selector.is_some() {
+                let detail = "constraint must not define a selector, as they deduced for each pod";
+                errors.push(FieldError::forbidden(&path.child("labelSelector"), detail));
+            }
+            Constraint::new(c, &Default::default())
+        });
     args.spread.defaults = constraints.collect();
     args.spread.some_labels_suffice = false;
 }
@@ -278,17 +285,17 @@ struct VolumeBinding {
 }
 
 fn volume_binding(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: VolumeBinding = decode(value, path, errors);
+    let cached: VolumeBinding = decode(value, path, errors);
     let timeout = path.child("bindTimeoutSeconds");
     let seconds = within(
-        said.bind_timeout_seconds,
+        cached.bind_timeout_seconds,
         600,
         0..=i64::MAX,
         &timeout,
         errors,
     );
     args.volume_binding.bind_timeout = Duration::from_secs(seconds.try_into().unwrap_or(0));
-    if said.shape.is_some() {
+    if cached.shape.is_some() {
         let detail = "nodes are not ranked by the capacity of their storage; remove it";
         errors.push(FieldError::forbidden(&path.child("shape"), detail));
     }

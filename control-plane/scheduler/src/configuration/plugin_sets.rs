@@ -2,6 +2,8 @@
 //!
 //! As upstream: what is said for one extension point wins over `multiPoint`, and this over the default; to enable wins over
 //! to disable.
+//!
+//! Upstream: `pkg/scheduler/apis/config/v1/default_plugins.go`.
 
 use api_machinery::{FieldError, FieldPath};
 
@@ -38,7 +40,7 @@ const BUILT_IN: &[(&str, &str)] = &[
 ];
 
 /// Upstream's other plugins.
-const UPSTREAMS: &[&str] = &[
+const UPSTREAM_PLUGINS: &[&str] = &[
     "DynamicResources",
     "GangScheduling",
     "NodeDeclaredFeatures",
@@ -60,22 +62,22 @@ pub fn exists(name: &str) -> bool {
 }
 
 /// Whether it is a plugin of upstream that this scheduler lacks.
-pub fn is_lacking(name: &str) -> bool {
-    UPSTREAMS.contains(&name) && !exists(name)
+pub fn is_unimplemented(name: &str) -> bool {
+    UPSTREAM_PLUGINS.contains(&name) && !exists(name)
 }
 
 pub fn apply(
     sets: &PluginSets,
     profile: &mut Profile,
     path: &FieldPath<'_>,
-    remarks: &mut Vec<String>,
+    warnings: &mut Vec<String>,
     errors: &mut Vec<FieldError>,
 ) {
     for (point, set) in sets {
         if !POINTS.contains(&point.as_str()) {
             errors.push(FieldError::not_supported(path, point.as_str(), POINTS));
         }
-        check_names(set, point, &path.child(point), remarks, errors);
+        check_names(set, point, &path.child(point), warnings, errors);
     }
     let is_on = |name: &str, point: &str| weight(sets, name, point, 1).is_some();
     for (name, point) in BUILT_IN.iter().skip(1) {
@@ -142,7 +144,7 @@ fn check_names(
     set: &PluginSet,
     point: &str,
     path: &FieldPath<'_>,
-    remarks: &mut Vec<String>,
+    warnings: &mut Vec<String>,
     errors: &mut Vec<FieldError>,
 ) {
     for (field, plugins) in [("enabled", &set.enabled), ("disabled", &set.disabled)] {
@@ -165,9 +167,9 @@ fn check_names(
                 }
                 continue;
             }
-            if is_lacking(name) {
+            if is_unimplemented(name) {
                 let what = format!("{path}: has no effect, this scheduler has no plugin {name}");
-                remarks.extend((field == "enabled").then_some(what));
+                warnings.extend((field == "enabled").then_some(what));
                 continue;
             }
             errors.push(unknown(&path.child("name"), name));

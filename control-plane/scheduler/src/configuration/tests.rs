@@ -50,11 +50,11 @@ profiles:
     check("default-scheduler", "TaintToleration", true, None);
     check("default-scheduler", "NodeAffinity", false, Some(2));
     assert!(configuration.profiles.get(Some("other")).is_none());
-    let remarks = [
+    let warnings = [
         "clientConnection: has no effect, the scheduler is part of the server",
         "profiles[1].plugins.multiPoint.enabled[1]: has no effect, this scheduler has no plugin GangScheduling",
     ];
-    assert_eq!(configuration.remarks, remarks);
+    assert_eq!(configuration.warnings, warnings);
 }
 
 #[test]

@@ -1,4 +1,6 @@
 //! NodeResourcesBalancedAllocation: a node's resources should be in use to the same degree.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/noderesources/balanced_allocation.go`.
 
 use crate::framework::{Cycle, MAX_SCORE, NodeScore};
 use crate::node_info::NodeInfo;

@@ -1,4 +1,6 @@
 //! ImageLocality: nodes that have the pod's images already are liked more, the larger the images are.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/imagelocality`.
 
 use std::collections::HashMap;
 
@@ -8,9 +10,9 @@ use crate::topology::NodeId;
 
 const MEBIBYTE: i64 = 1 << 20;
 /// Less than this counts for nothing.
-const LEAST: i64 = 23 * MEBIBYTE;
+const MIN_THRESHOLD: i64 = 23 * MEBIBYTE;
 /// More than this per container counts no more.
-const MOST_PER_CONTAINER: i64 = 1000 * MEBIBYTE;
+const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MEBIBYTE;
 
 pub fn score<'a>(
     Cycle { pod, cluster, .. }: Cycle<'a>,
@@ -22,7 +24,7 @@ pub fn score<'a>(
         .iter()
         .flatten()
         .chain(&spec.containers);
-    let most = MOST_PER_CONTAINER * containers.clone().count() as i64;
+    let most = MAX_CONTAINER_THRESHOLD * containers.clone().count() as i64;
     let volumes = spec
         .volumes
         .iter()
@@ -39,11 +41,11 @@ pub fn score<'a>(
             *sum = sum.saturating_add((*size as f64 * spread) as i64);
         }
     }
-    if there.is_empty() || most <= LEAST {
+    if there.is_empty() || most <= MIN_THRESHOLD {
         return None;
     }
     Some(Box::new(move |node| {
         let sum = there.get(&node.id).copied().unwrap_or(0);
-        MAX_SCORE * (sum.clamp(LEAST, most) - LEAST) / (most - LEAST)
+        MAX_SCORE * (sum.clamp(MIN_THRESHOLD, most) - MIN_THRESHOLD) / (most - MIN_THRESHOLD)
     }))
 }

@@ -1,18 +1,20 @@
 //! InterPodAffinity: pods that want to be near others, or far from them, in terms of a topology label of their nodes.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/interpodaffinity`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::affinity::Term;
 use crate::cache::Cluster;
-use crate::framework::{Cycle, Look, NodeScore, Refusal};
+use crate::cluster_events::ClusterEvents;
+use crate::framework::{Cycle, NodeScore, PreFilterResult, Rejection};
+use crate::indexes::Group;
 use crate::node_info::NodeInfo;
-use crate::plugins::AROUND;
+use crate::plugins::POD_AFFINITY_EVENTS;
 use crate::pod_info::PodInfo;
 use crate::selections::Counts;
 use crate::topology::Topology;
-use crate::views::Group;
-use crate::wakes::Wakes;
 
 /// How many pods each domain of a term's label has.
 struct Domains {
@@ -28,13 +30,13 @@ impl Domains {
     }
 
     /// None where the node lacks the label.
-    fn around(&self, node: &NodeInfo) -> Option<i64> {
+    fn state(&self, node: &NodeInfo) -> Option<i64> {
         Some(self.pods[self.topology.domain(node.id)?])
     }
 }
 
 /// What the filter knows about the pods that are there.
-struct Around<'a> {
+struct PreFilterState<'a> {
     pod: &'a PodInfo,
     cluster: &'a Cluster,
     /// Pods that match all terms of required affinity, for each of these.
@@ -45,21 +47,21 @@ struct Around<'a> {
     unwelcome: Vec<(Term, Domains)>,
 }
 
-impl<'a> Around<'a> {
+impl<'a> PreFilterState<'a> {
     fn new(pod: &'a PodInfo, cluster: &'a Cluster) -> Self {
         let group = |terms: &[Term]| Group {
             terms: terms
                 .iter()
                 .map(|t| (t.scope(&cluster.namespaces), t.selector.clone()))
                 .collect(),
-            with_ending: true,
+            with_terminating: true,
         };
         let near = (!pod.near.is_empty()).then(|| cluster.counts(&group(&pod.near)));
         let near = near.iter().flat_map(|counts| {
             let terms = pod.near.iter();
             terms.map(|term| Domains::new(cluster, &term.topology_key, counts))
         });
-        let far = pod.apart.iter().map(|term| {
+        let far = pod.anti_affinity.iter().map(|term| {
             let counts = cluster.counts(&group(std::slice::from_ref(term)));
             Domains::new(cluster, &term.topology_key, &counts)
         });
@@ -76,7 +78,7 @@ impl<'a> Around<'a> {
         }
     }
 
-    fn has_nothing_to_say(&self) -> bool {
+    fn can_skip(&self) -> bool {
         self.near.is_empty() && self.far.is_empty() && self.unwelcome.is_empty()
     }
 
@@ -92,15 +94,15 @@ impl<'a> Around<'a> {
         changes.map(|(by, _)| by).sum()
     }
 
-    fn is_near(&self, node: &NodeInfo) -> bool {
+    fn satisfies_affinity(&self, node: &NodeInfo) -> bool {
         let terms = &self.pod.near;
         let matches = |pod: &PodInfo| terms.iter().all(|term| self.means(term, pod));
         let change = self.change(node, matches);
-        let around: Option<Vec<i64>> = self.near.iter().map(|d| d.around(node)).collect();
-        let Some(around) = around else {
+        let state: Option<Vec<i64>> = self.near.iter().map(|d| d.state(node)).collect();
+        let Some(state) = state else {
             return false;
         };
-        if around.iter().all(|pods| pods + change > 0) {
+        if state.iter().all(|pods| pods + change > 0) {
             return true;
         }
         // The first pod of a group that wants to be together may go wherever the labels are.
@@ -108,40 +110,42 @@ impl<'a> Around<'a> {
         others.sum::<i64>() + change * self.near.len() as i64 == 0 && matches(self.pod)
     }
 
-    fn is_far(&self, node: &NodeInfo) -> bool {
-        let mut terms = self.pod.apart.iter().zip(&self.far);
+    fn satisfies_anti_affinity(&self, node: &NodeInfo) -> bool {
+        let mut terms = self.pod.anti_affinity.iter().zip(&self.far);
         terms.all(|(term, domains)| {
             let change = self.change(node, |pod| self.means(term, pod));
-            domains.around(node).is_none_or(|pods| pods + change <= 0)
+            domains.state(node).is_none_or(|pods| pods + change <= 0)
         })
     }
 
-    fn is_welcome(&self, node: &NodeInfo) -> bool {
+    fn satisfies_existing_anti_affinity(&self, node: &NodeInfo) -> bool {
         let known = self.unwelcome.iter().all(|(term, domains)| {
-            let change = self.change(node, |pod| pod.apart.contains(term));
-            domains.around(node).is_none_or(|pods| pods + change <= 0)
+            let change = self.change(node, |pod| pod.anti_affinity.contains(term));
+            domains.state(node).is_none_or(|pods| pods + change <= 0)
         });
         let mut added = node.changes().iter().filter(|(by, _)| *by > 0);
         known
             && added.all(|(_, other)| {
-                let mut terms = other.apart.iter();
+                let mut terms = other.anti_affinity.iter();
                 terms.all(|term| {
                     !node.labels().contains_key(&term.topology_key) || !self.means(term, self.pod)
                 })
             })
     }
 
-    fn check(&self, node: &NodeInfo) -> Result<(), Refusal> {
-        if !self.near.is_empty() && !self.is_near(node) {
-            return Err(Refusal::by_node("node(s) didn't match pod affinity rules"));
+    fn check(&self, node: &NodeInfo) -> Result<(), Rejection> {
+        if !self.near.is_empty() && !self.satisfies_affinity(node) {
+            return Err(Rejection::unresolvable(
+                "node(s) didn't match pod affinity rules",
+            ));
         }
-        if !self.is_far(node) {
-            return Err(Refusal::by_pods(
+        if !self.satisfies_anti_affinity(node) {
+            return Err(Rejection::unschedulable(
                 "node(s) didn't match pod anti-affinity rules",
             ));
         }
-        if !self.is_welcome(node) {
-            return Err(Refusal::by_pods(
+        if !self.satisfies_existing_anti_affinity(node) {
+            return Err(Rejection::unschedulable(
                 "node(s) didn't satisfy existing pods anti-affinity rules",
             ));
         }
@@ -149,22 +153,22 @@ impl<'a> Around<'a> {
     }
 }
 
-pub fn wakes(pod: &PodInfo) -> Wakes {
+pub fn events(pod: &PodInfo) -> ClusterEvents {
     // Who only wants to be far from others is not helped by new ones.
     let company = match pod.near.is_empty() {
-        true => Wakes::NONE,
-        false => Wakes::POD_PLACED,
+        true => ClusterEvents::NONE,
+        false => ClusterEvents::POD_ASSIGNED,
     };
-    AROUND.or(Wakes::NAMESPACE).or(company)
+    POD_AFFINITY_EVENTS.or(ClusterEvents::NAMESPACE).or(company)
 }
 
-pub fn filter(Cycle { pod, cluster, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
-    let around = Around::new(pod, cluster);
+pub fn filter(Cycle { pod, cluster, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
+    let state = PreFilterState::new(pod, cluster);
     // Pods that wait for a node may come to trial copies, and may not want this one near them.
-    if around.has_nothing_to_say() && cluster.nominated.is_empty() {
-        return Ok(Look::skip());
+    if state.can_skip() && cluster.nominated.is_empty() {
+        return Ok(PreFilterResult::skip());
     }
-    Ok(Look::each(move |node| around.check(node)))
+    Ok(PreFilterResult::each(move |node| state.check(node)))
 }
 
 /// Weights of pods in the node's domains: those that the pod prefers, and those that prefer the pod. What wants to be
@@ -176,9 +180,9 @@ pub fn score<'a>(
     _: &[&'a NodeInfo],
 ) -> Option<NodeScore<'a>> {
     let own = pod
-        .wishes
+        .weighted_terms
         .iter()
-        .filter_map(|wish| Some((wish, wish.weight?)));
+        .filter_map(|weighted| Some((weighted, weighted.weight?)));
     let own: Vec<_> = own.collect();
     let mut weights = HashMap::<String, Domains>::new();
     let mut add = |key: &str, counts: &Counts, weight: i64| {
@@ -194,20 +198,20 @@ pub fn score<'a>(
             }
         }
     };
-    for (wish, weight) in &own {
-        let term = &wish.term;
+    for (weighted, weight) in &own {
+        let term = &weighted.term;
         let scope = term.scope(&cluster.namespaces);
         let group = Group {
             terms: vec![(scope, term.selector.clone())],
-            with_ending: true,
+            with_terminating: true,
         };
         add(&term.topology_key, &cluster.counts(&group), *weight);
     }
     let args = &args.pod_affinity;
     if !own.is_empty() || !args.ignores_wishes_of_others {
-        for (wish, counts) in cluster.wishes(pod) {
-            let weight = wish.weight.unwrap_or(args.hard_weight);
-            add(&wish.term.topology_key, &counts, weight);
+        for (weighted, counts) in cluster.weighted_terms(pod) {
+            let weight = weighted.weight.unwrap_or(args.hard_weight);
+            add(&weighted.term.topology_key, &counts, weight);
         }
     }
     if weights.is_empty() {
@@ -217,7 +221,7 @@ pub fn score<'a>(
     Some(Box::new(move |node| {
         weights
             .iter()
-            .filter_map(|domains| domains.around(node))
+            .filter_map(|domains| domains.state(node))
             .sum()
     }))
 }

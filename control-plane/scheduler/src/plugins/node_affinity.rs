@@ -1,38 +1,33 @@
 //! NodeAffinity: `nodeSelector` and node affinity, required and preferred.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/nodeaffinity`.
 
 use std::collections::BTreeSet;
 
+use corev1_helpers::{
+    node_selector_matches, node_term_matches, required_node_affinity,
+    required_node_affinity_matches,
+};
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm};
 
-use crate::framework::{Cycle, Look, NodeScore, Refusal};
+use crate::framework::{Cycle, NodeScore, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
-use crate::terms::node_term_matches;
 
 fn required(pod: &PodInfo) -> Option<&NodeSelector> {
-    let affinity = pod.spec()?.affinity.as_ref()?.node_affinity.as_ref()?;
-    affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()
+    required_node_affinity(pod.spec()?)
 }
 
 /// Whether there may be nodes on which the pod does not want to be.
-pub fn is_choosy(pod: &PodInfo) -> bool {
+pub fn has_constraints(pod: &PodInfo) -> bool {
     let selector = pod.spec().and_then(|s| s.node_selector.as_ref());
     selector.is_some_and(|s| !s.is_empty()) || required(pod).is_some()
 }
 
 /// Whether the pod wants to be on such a node.
 pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
-    let labels = node.labels();
-    let selector = pod.spec().and_then(|s| s.node_selector.as_ref());
-    let selected = selector.is_none_or(|s| s.iter().all(|(k, v)| labels.get(k) == Some(v)));
-    selected && required(pod).is_none_or(|required| selects(required, node))
-}
-
-fn selects(selector: &NodeSelector, node: &NodeInfo) -> bool {
-    let mut terms = selector.node_selector_terms.iter();
-    terms.any(|term| node_term_matches(term, &node.name, node.labels()))
+    pod.spec()
+        .is_none_or(|spec| required_node_affinity_matches(spec, &node.name, node.labels()))
 }
 
 /// The nodes that a term names; none where it names no node.
@@ -43,24 +38,25 @@ fn named(term: &NodeSelectorTerm) -> Option<BTreeSet<String>> {
     names.reduce(|a, b| a.intersection(&b).cloned().collect())
 }
 
-pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let added = args.node_affinity.added.as_ref();
     let added = added.and_then(|a| {
         a.required_during_scheduling_ignored_during_execution
             .as_ref()
     });
-    if !is_choosy(pod) && added.is_none() {
-        return Ok(Look::skip());
+    if !has_constraints(pod) && added.is_none() {
+        return Ok(PreFilterResult::skip());
     }
     let check = move |node: &NodeInfo| {
-        if added.is_some_and(|selector| !selects(selector, node)) {
-            return Err(Refusal::by_node(
+        if added.is_some_and(|selector| !node_selector_matches(selector, &node.name, node.labels()))
+        {
+            return Err(Rejection::unresolvable(
                 "node(s) didn't match scheduler-enforced node affinity",
             ));
         }
         match suits(pod, node) {
             true => Ok(()),
-            false => Err(Refusal::by_node(
+            false => Err(Rejection::unresolvable(
                 "node(s) didn't match Pod's node affinity/selector",
             )),
         }
@@ -68,12 +64,12 @@ pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
     let terms = required(pod).map_or(&[][..], |r| &r.node_selector_terms);
     let names: Option<Vec<_>> = terms.iter().map(named).collect();
     match names.filter(|names| !names.is_empty()) {
-        None => Ok(Look::each(check)),
+        None => Ok(PreFilterResult::each(check)),
         Some(names) => {
             let names: BTreeSet<String> = names.into_iter().flatten().collect();
             match names.is_empty() {
-                true => Err(Refusal::by_node("pod affinity terms conflict")),
-                false => Ok(Look::only(names, check)),
+                true => Err(Rejection::unresolvable("pod affinity terms conflict")),
+                false => Ok(PreFilterResult::only(names, check)),
             }
         }
     }

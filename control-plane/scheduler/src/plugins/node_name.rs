@@ -1,20 +1,24 @@
 //! NodeName: a pod that names a node runs there or nowhere. (Bound pods never come here; this is for pods that are
 //! re-examined.)
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/nodename`.
 
 use std::collections::BTreeSet;
 
-use crate::framework::{Cycle, Look, Refusal};
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 
-pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let named = pod.spec().and_then(|s| s.node_name.as_deref());
     let Some(wanted) = named.filter(|n| !n.is_empty()) else {
-        return Ok(Look::skip());
+        return Ok(PreFilterResult::skip());
     };
     let only = BTreeSet::from([wanted.to_owned()]);
-    Ok(Look::only(only, move |node| match node.name == wanted {
-        true => Ok(()),
-        false => Err(Refusal::by_node(
-            "node(s) didn't match the requested node name",
-        )),
+    Ok(PreFilterResult::only(only, move |node| {
+        match node.name == wanted {
+            true => Ok(()),
+            false => Err(Rejection::unresolvable(
+                "node(s) didn't match the requested node name",
+            )),
+        }
     }))
 }

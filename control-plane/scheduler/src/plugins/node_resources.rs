@@ -1,18 +1,20 @@
 //! NodeResourcesFit: what the pod asks for must be free.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/noderesources/fit.go`.
 
 use crate::args::NodeResourcesArgs;
-use crate::framework::{Cycle, Look, Reason, Refusal};
+use crate::framework::{Cycle, PreFilterResult, Reason, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::resources::is_extended;
 
-pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let args = &args.node_resources;
     let others = pod.requests.others.iter();
     let others = others.filter(|(name, amount)| **amount > 0 && !is_ignored(args, name));
     let others: Vec<(&str, i64)> = others.map(|(n, amount)| (n.as_str(), *amount)).collect();
-    Ok(Look::each(move |node| {
-        lacking(pod, &others, node).map_or(Ok(()), Err)
+    Ok(PreFilterResult::each(move |node| {
+        insufficient(pod, &others, node).map_or(Ok(()), Err)
     }))
 }
 
@@ -24,7 +26,7 @@ fn is_ignored(args: &NodeResourcesArgs, name: &str) -> bool {
 }
 
 /// All that the node has too little of.
-fn lacking(pod: &PodInfo, others: &[(&str, i64)], node: &NodeInfo) -> Option<Refusal> {
+fn insufficient(pod: &PodInfo, others: &[(&str, i64)], node: &NodeInfo) -> Option<Rejection> {
     let (wanted, used, all) = (&pod.requests, &node.requested, &node.allocatable);
     let mut reasons: Vec<Reason> = Vec::new();
     let mut too_large = false;
@@ -56,8 +58,8 @@ fn lacking(pod: &PodInfo, others: &[(&str, i64)], node: &NodeInfo) -> Option<Ref
             format!("Insufficient {name}").into()
         });
     }
-    (!reasons.is_empty()).then_some(Refusal {
+    (!reasons.is_empty()).then_some(Rejection {
         reasons,
-        removal_helps: !too_large,
+        resolvable: !too_large,
     })
 }

@@ -1,21 +1,23 @@
 //! NodeUnschedulable: a cordoned node takes no pods but those that tolerate its taint.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/nodeunschedulable`.
 
+use corev1_helpers::tolerates_any;
 use k8s_openapi::api::core::v1::Taint;
 
-use crate::framework::{Cycle, Look, Refusal};
-use crate::terms::tolerates;
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 
-pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let taint = Taint {
         key: "node.kubernetes.io/unschedulable".into(),
         effect: "NoSchedule".into(),
         ..Taint::default()
     };
-    if pod.tolerations().iter().any(|t| tolerates(t, &taint)) {
-        return Ok(Look::skip());
+    if tolerates_any(pod.tolerations(), &taint) {
+        return Ok(PreFilterResult::skip());
     }
-    Ok(Look::each(|node| match node.unschedulable {
-        true => Err(Refusal::by_node("node(s) were unschedulable")),
+    Ok(PreFilterResult::each(|node| match node.unschedulable {
+        true => Err(Rejection::unresolvable("node(s) were unschedulable")),
         false => Ok(()),
     }))
 }

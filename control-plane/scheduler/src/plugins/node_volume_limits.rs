@@ -1,27 +1,29 @@
 //! A node takes as many volumes of a CSI driver as the driver says.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/nodevolumelimits`.
 
 use std::collections::{BTreeMap, HashSet};
 
-use crate::framework::{Cycle, Look, Refusal};
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use crate::storage::{Attached, Storage, claims_of};
 
-pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let storage = &cycle.cluster.storage;
     let claims = claims_of(&cycle.pod.pod);
     let new: HashSet<_> = claims.iter().filter_map(|c| storage.attached(c)).collect();
     if new.is_empty() {
-        return Ok(Look::skip());
+        return Ok(PreFilterResult::skip());
     }
-    Ok(Look::each(move |node| {
-        match has_room(&new, node, storage) {
+    Ok(PreFilterResult::each(move |node| {
+        match has_capacity(&new, node, storage) {
             true => Ok(()),
-            false => Err(Refusal::by_pods("node(s) exceed max volume count")),
+            false => Err(Rejection::unschedulable("node(s) exceed max volume count")),
         }
     }))
 }
 
-fn has_room(new: &HashSet<Attached<'_>>, node: &NodeInfo, storage: &Storage) -> bool {
+fn has_capacity(new: &HashSet<Attached<'_>>, node: &NodeInfo, storage: &Storage) -> bool {
     let limits = new.iter().filter_map(|volume| {
         let limit = storage.limit(&node.name, volume.driver)?;
         Some((volume.driver, usize::try_from(limit).unwrap_or_default()))

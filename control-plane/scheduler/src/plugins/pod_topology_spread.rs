@@ -1,4 +1,6 @@
 //! PodTopologySpread: the pod's own constraints, or those that all pods without any have.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/podtopologyspread`.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -6,14 +8,14 @@ use std::sync::Arc;
 
 use crate::affinity::Scope;
 use crate::cache::Cluster;
-use crate::framework::{Cycle, Look, NodeScore, Refusal};
+use crate::framework::{Cycle, NodeScore, PreFilterResult, Rejection};
+use crate::indexes::Group;
 use crate::node_info::NodeInfo;
 use crate::plugins::{node_affinity, taint_toleration};
 use crate::pod_info::PodInfo;
 use crate::selections::Counts;
 use crate::spread::Constraint;
 use crate::topology::{NodeId, Topology};
-use crate::views::Group;
 
 const NOT_MATCHED: &str = "node(s) didn't match pod topology spread constraints";
 const NO_LABEL: &str =
@@ -45,19 +47,19 @@ fn constraints(cycle: Cycle<'_>, is_hard: bool) -> Vec<Cow<'_, Constraint>> {
 }
 
 /// One constraint with what is known about the pods that it selects.
-struct Known<'a> {
+struct ConstraintState<'a> {
     constraint: Cow<'a, Constraint>,
     topology: Arc<Topology>,
     counts: Arc<Counts>,
     group: Group,
 }
 
-impl<'a> Known<'a> {
+impl<'a> ConstraintState<'a> {
     fn new(constraint: Cow<'a, Constraint>, pod: &PodInfo, cluster: &Cluster) -> Self {
         let namespace = BTreeSet::from([pod.key.namespace.clone()]);
         let group = Group {
             terms: vec![(Scope::Named(namespace), constraint.selector.clone())],
-            with_ending: false,
+            with_terminating: false,
         };
         // As upstream has it, a selector for all pods counts none.
         let counts = match constraint.selector.selects_everything() {
@@ -79,9 +81,9 @@ impl<'a> Known<'a> {
     }
 
     /// Whether there may be nodes that are not included.
-    fn is_choosy(&self, pod: &PodInfo) -> bool {
+    fn has_constraints(&self, pod: &PodInfo) -> bool {
         self.constraint.honors_taints
-            || (self.constraint.honors_affinity && node_affinity::is_choosy(pod))
+            || (self.constraint.honors_affinity && node_affinity::has_constraints(pod))
     }
 }
 
@@ -90,13 +92,13 @@ type Domains = Vec<Option<i64>>;
 
 /// The nodes whose pods count for one of the constraints, by their numbers; None for all.
 fn included(
-    known: &[Known<'_>],
+    known: &[ConstraintState<'_>],
     at: usize,
     cycle: Cycle<'_>,
     all_labels: bool,
 ) -> Option<Vec<bool>> {
-    let is_choosy = known[at].is_choosy(cycle.pod);
-    if !is_choosy && (!all_labels || known.len() == 1) {
+    let has_constraints = known[at].has_constraints(cycle.pod);
+    if !has_constraints && (!all_labels || known.len() == 1) {
         return None;
     }
     let mut included = Vec::new();
@@ -107,7 +109,7 @@ fn included(
         }
         let mut labels = known.iter().map(|k| k.topology.domain(node.id));
         included[id] = (!all_labels || labels.all(|domain| domain.is_some()))
-            && (!is_choosy || known[at].includes(cycle.pod, node));
+            && (!has_constraints || known[at].includes(cycle.pod, node));
     }
     Some(included)
 }
@@ -119,7 +121,7 @@ fn is_in(included: &Option<Vec<bool>>) -> impl Fn(NodeId) -> bool {
     }
 }
 
-fn domains(known: &[Known<'_>], at: usize, cycle: Cycle<'_>) -> Domains {
+fn domains(known: &[ConstraintState<'_>], at: usize, cycle: Cycle<'_>) -> Domains {
     let included = included(known, at, cycle, true);
     let topology = &known[at].topology;
     let pods = known[at].counts.by_domain(topology, is_in(&included));
@@ -132,7 +134,7 @@ fn domains(known: &[Known<'_>], at: usize, cycle: Cycle<'_>) -> Domains {
 }
 
 /// What a trial copy of the node changes in the count of its domain.
-fn change(known: &Known<'_>, pod: &PodInfo, node: &NodeInfo) -> i64 {
+fn change(known: &ConstraintState<'_>, pod: &PodInfo, node: &NodeInfo) -> i64 {
     if node.changes().is_empty() || !known.includes(pod, node) {
         return 0;
     }
@@ -141,13 +143,15 @@ fn change(known: &Known<'_>, pod: &PodInfo, node: &NodeInfo) -> i64 {
     changes.map(|(by, _)| by).sum()
 }
 
-pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let Cycle { pod, cluster, .. } = cycle;
     let constraints = constraints(cycle, true);
     if constraints.is_empty() {
-        return Ok(Look::skip());
+        return Ok(PreFilterResult::skip());
     }
-    let known = constraints.into_iter().map(|c| Known::new(c, pod, cluster));
+    let known = constraints
+        .into_iter()
+        .map(|c| ConstraintState::new(c, pod, cluster));
     let known: Vec<_> = known.collect();
     let domains: Vec<Domains> = (0..known.len())
         .map(|at| domains(&known, at, cycle))
@@ -163,11 +167,11 @@ pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
         .iter()
         .map(|k| k.constraint.selector.matches(pod.labels()));
     let itself: Vec<i64> = itself.map(i64::from).collect();
-    Ok(Look::each(move |node| {
+    Ok(PreFilterResult::each(move |node| {
         for (at, known) in known.iter().enumerate() {
             let (constraint, domains) = (&known.constraint, &domains[at]);
             let Some(here) = known.topology.domain(node.id) else {
-                return Err(Refusal::by_node(NO_LABEL));
+                return Err(Rejection::unresolvable(NO_LABEL));
             };
             let change = change(known, pod, node);
             let fewest = match (fewest[at], change) {
@@ -184,7 +188,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
             };
             let skew = domains[here].unwrap_or(0) + change + itself[at] - fewest;
             if skew > constraint.max_skew {
-                return Err(Refusal::by_pods(NOT_MATCHED));
+                return Err(Rejection::unschedulable(NOT_MATCHED));
             }
         }
         Ok(())
@@ -200,9 +204,11 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
         return None;
     }
     let all_labels = !pod.spread.is_empty() || !args.spread.some_labels_suffice;
-    let known = constraints.into_iter().map(|c| Known::new(c, pod, cluster));
+    let known = constraints
+        .into_iter()
+        .map(|c| ConstraintState::new(c, pod, cluster));
     let known: Vec<_> = known.collect();
-    let is_ranked = move |known: &[Known<'_>], node: &NodeInfo| {
+    let is_ranked = move |known: &[ConstraintState<'_>], node: &NodeInfo| {
         let mut labels = known.iter().map(|k| k.topology.domain(node.id));
         !all_labels || labels.all(|domain| domain.is_some())
     };
@@ -212,7 +218,7 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
         .collect();
     let terms: Vec<(Vec<i64>, f64)> = (0..known.len())
         .map(|at| {
-            let Known {
+            let ConstraintState {
                 constraint,
                 topology,
                 counts,

@@ -1,21 +1,24 @@
 //! TaintToleration: taints keep away pods that do not tolerate them, or make a node less liked.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/tainttoleration`.
 
-use crate::framework::{Cycle, Look, NodeScore, Refusal};
+use corev1_helpers::tolerates_any;
+
+use crate::framework::{Cycle, NodeScore, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
-use crate::terms::tolerates;
 
 /// Whether the pod may come to the node as far as taints go.
 pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
     let taints = node.taints.iter();
     let mut hard = taints.filter(|t| matches!(t.effect.as_str(), "NoSchedule" | "NoExecute"));
-    hard.all(|taint| pod.tolerations().iter().any(|t| tolerates(t, taint)))
+    hard.all(|taint| tolerates_any(pod.tolerations(), taint))
 }
 
-pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<Look<'_>, Refusal> {
-    Ok(Look::each(|node| match suits(pod, node) {
+pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
+    Ok(PreFilterResult::each(|node| match suits(pod, node) {
         true => Ok(()),
-        false => Err(Refusal::by_node("node(s) had untolerated taint(s)")),
+        false => Err(Rejection::unresolvable("node(s) had untolerated taint(s)")),
     }))
 }
 
@@ -24,7 +27,7 @@ pub fn score<'a>(Cycle { pod, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Nod
     Some(Box::new(|node| {
         let taints = node.taints.iter();
         let soft = taints.filter(|t| t.effect == "PreferNoSchedule");
-        soft.filter(|taint| !pod.tolerations().iter().any(|t| tolerates(t, taint)))
+        soft.filter(|taint| !tolerates_any(pod.tolerations(), taint))
             .count() as i64
     }))
 }

@@ -1,21 +1,25 @@
 //! Pods go where their volumes are, or where there are free ones, or where new ones can be made. What was found is written
 //! before the pod is bound, and the pod waits until its claims are.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/volumebinding`.
 
-mod found;
+mod pre_bind;
 mod progress;
 
 use std::sync::Arc;
 
 use crate::cache::Cluster;
-use crate::framework::{Cycle, Look, Refusal, Task};
+use crate::framework::{Cycle, PreFilterResult, Rejection, Task, TaskError};
 use crate::pod_info::PodInfo;
-use crate::storage::Needs;
-use found::Binding;
+use crate::storage::PodVolumeClaims;
+use futures::TryFutureExt;
+use pre_bind::Binding;
 
-pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
-    let needs = Needs::of(cycle.pod, &cycle.cluster.storage).map_err(Refusal::by_node)?;
-    Ok(needs.map_or_else(Look::skip, |needs| {
-        Look::each(move |node| needs.on(node).map(drop).map_err(refusal))
+pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
+    let needs =
+        PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage).map_err(Rejection::unresolvable)?;
+    Ok(needs.map_or_else(PreFilterResult::skip, |needs| {
+        PreFilterResult::each(move |node| needs.on(node).map(drop).map_err(rejection))
     }))
 }
 
@@ -24,13 +28,13 @@ pub fn reserve(
     cluster: &mut Cluster,
     pod: &Arc<PodInfo>,
     node: &str,
-) -> Result<Option<Task>, Refusal> {
-    let needs = Needs::of(pod, &cluster.storage).map_err(Refusal::by_node)?;
+) -> Result<Option<Task>, Rejection> {
+    let needs = PodVolumeClaims::of(pod, &cluster.storage).map_err(Rejection::unresolvable)?;
     let info = cluster.node(node);
-    let Some((needs, info)) = needs.filter(Needs::are_open).zip(info) else {
+    let Some((needs, info)) = needs.filter(PodVolumeClaims::are_open).zip(info) else {
         return Ok(None);
     };
-    let found = needs.on(info).map_err(refusal)?;
+    let found = needs.on(info).map_err(rejection)?;
     let found: Vec<_> = found
         .into_iter()
         .map(|(claim, volume)| (claim.clone(), volume.cloned()))
@@ -38,19 +42,21 @@ pub fn reserve(
     let binding = Binding {
         pod: pod.clone(),
         node: node.to_owned(),
-        changed: cluster.storage.promise(&pod.key, node, &found),
+        changed: cluster.storage.assume(&pod.key, node, &found),
         found,
     };
-    Ok(Some(Box::new(|effects| Box::pin(binding.run(effects)))))
+    Ok(Some(Box::new(|handle| {
+        Box::pin(binding.run(handle).map_err(TaskError::PreBind))
+    })))
 }
 
 pub fn unreserve(cluster: &mut Cluster, pod: &PodInfo, _node: &str) {
     cluster.storage.release(&pod.key);
 }
 
-fn refusal(reasons: Vec<&'static str>) -> Refusal {
-    Refusal {
+fn rejection(reasons: Vec<&'static str>) -> Rejection {
+    Rejection {
         reasons: reasons.into_iter().map(Into::into).collect(),
-        removal_helps: false,
+        resolvable: false,
     }
 }

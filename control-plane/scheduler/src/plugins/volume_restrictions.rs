@@ -1,17 +1,19 @@
 //! What only one pod may use: a claim with the access mode ReadWriteOncePod in the whole cluster, and on each node the disks
 //! of old that a pod names itself.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/volumerestrictions`.
 
 use api_client::ObjectKey;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Volume};
 
-use crate::framework::{Cycle, Look, Refusal};
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use crate::storage::{claims_of, not_found};
 
 const CLAIM_IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
 const DISK_IN_USE: &str = "node(s) had no available disk";
 
-pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
+pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let storage = &cycle.cluster.storage;
     let mut in_use = Vec::new();
     for volume in cycle.pod.volumes() {
@@ -20,7 +22,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
         };
         let key = ObjectKey::new(&cycle.pod.key.namespace, &source.claim_name);
         let Some(claim) = storage.claim(&key) else {
-            return Err(Refusal::by_node(not_found(&source.claim_name)));
+            return Err(Rejection::unresolvable(not_found(&source.claim_name)));
         };
         let users = storage.users(&key);
         if users > 0 && is_for_one_pod(claim) {
@@ -29,18 +31,18 @@ pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
     }
     let disks: Vec<_> = cycle.pod.volumes().iter().filter(|v| is_disk(v)).collect();
     if in_use.is_empty() && disks.is_empty() {
-        return Ok(Look::skip());
+        return Ok(PreFilterResult::skip());
     }
-    Ok(Look::each(move |node| {
+    Ok(PreFilterResult::each(move |node| {
         let mut others = node.pods.values().flat_map(|pod| pod.volumes());
         if !disks.is_empty() && others.any(|other| disks.iter().any(|disk| conflict(disk, other))) {
-            return Err(Refusal::by_pods(DISK_IN_USE));
+            return Err(Rejection::unschedulable(DISK_IN_USE));
         }
         match in_use
             .iter()
             .any(|(claim, users)| users + change(claim, node) > 0)
         {
-            true => Err(Refusal::by_pods(CLAIM_IN_USE)),
+            true => Err(Rejection::unschedulable(CLAIM_IN_USE)),
             false => Ok(()),
         }
     }))

@@ -1,4 +1,6 @@
 //! A volume that is labelled with zones or regions can be used there alone.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/volumezone`.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +8,13 @@ use api_client::ObjectKey;
 use api_client::storage::{claim_class, volume_name, waits_for_consumer};
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use crate::framework::{Cycle, Look, Refusal};
+use crate::framework::{Cycle, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::storage::{Storage, not_found};
 
-/// Labels of places, each with its successor.
-const PLACES: [(&str, &str); 4] = [
+/// Zone and region labels, each with its successor.
+const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     (
         "failure-domain.beta.kubernetes.io/zone",
         "topology.kubernetes.io/zone",
@@ -29,13 +31,13 @@ const PLACES: [(&str, &str); 4] = [
 ];
 
 /// One label of a volume.
-struct Place<'a> {
+struct VolumeTopology<'a> {
     label: &'static str,
     successor: &'static str,
     values: BTreeSet<&'a str>,
 }
 
-impl Place<'_> {
+impl VolumeTopology<'_> {
     fn holds(&self, node: &NodeInfo) -> bool {
         let labels = node.labels();
         let value = labels
@@ -45,33 +47,43 @@ impl Place<'_> {
     }
 }
 
-pub fn filter(cycle: Cycle<'_>) -> Result<Look<'_>, Refusal> {
-    let places = places(cycle.pod, &cycle.cluster.storage).map_err(Refusal::by_node)?;
-    if places.is_empty() {
-        return Ok(Look::skip());
+pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
+    let topologies =
+        topologies(cycle.pod, &cycle.cluster.storage).map_err(Rejection::unresolvable)?;
+    if topologies.is_empty() {
+        return Ok(PreFilterResult::skip());
     }
-    Ok(Look::each(move |node| {
+    Ok(PreFilterResult::each(move |node| {
         // A cluster of one zone need not say so.
-        let has_place = PLACES
+        let has_topology = TOPOLOGY_LABELS
             .iter()
             .any(|(label, _)| node.labels().contains_key(*label));
-        match has_place && !places.iter().all(|place| place.holds(node)) {
-            true => Err(Refusal::by_node("node(s) had no available volume zone")),
+        match has_topology && !topologies.iter().all(|topology| topology.holds(node)) {
+            true => Err(Rejection::unresolvable(
+                "node(s) had no available volume zone",
+            )),
             false => Ok(()),
         }
     }))
 }
 
-/// The places of all volumes that the pod's claims have.
-fn places<'a>(pod: &'a PodInfo, storage: &'a Storage) -> Result<Vec<Place<'a>>, String> {
-    let mut places = Vec::new();
+/// The zones and regions of all volumes that the pod's claims have.
+fn topologies<'a>(
+    pod: &'a PodInfo,
+    storage: &'a Storage,
+) -> Result<Vec<VolumeTopology<'a>>, String> {
+    let mut topologies = Vec::new();
     let volumes = pod.volumes().iter();
     for source in volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
         if let Some(volume) = volume_of(&source.claim_name, pod, storage)? {
-            places.extend(PLACES.iter().filter_map(|place| place_of(volume, place)));
+            topologies.extend(
+                TOPOLOGY_LABELS
+                    .iter()
+                    .filter_map(|topology| topology_of(volume, topology)),
+            );
         }
     }
-    Ok(places)
+    Ok(topologies)
 }
 
 /// None where the claim waits for the pod to have a node.
@@ -98,14 +110,14 @@ fn volume_of<'a>(
 }
 
 /// The values of the volume's label, which are joined by two underscores.
-fn place_of<'a>(
+fn topology_of<'a>(
     volume: &'a PersistentVolume,
     &(label, successor): &(&'static str, &'static str),
-) -> Option<Place<'a>> {
+) -> Option<VolumeTopology<'a>> {
     let value = volume.metadata.labels.as_ref()?.get(label)?;
     let values: BTreeSet<_> = value.split("__").map(str::trim).collect();
     // A list with a gap cannot be understood: upstream ignores it.
-    (!values.contains("")).then_some(Place {
+    (!values.contains("")).then_some(VolumeTopology {
         label,
         successor,
         values,

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use api_client::{Change, ObjectKey};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 
-use crate::mirror::Mirror;
+use crate::cluster_events::ClusterEvents;
+use crate::event_handlers::EventHandlers;
 use crate::pod_info::PodInfo;
 use crate::selector::Selector;
-use crate::wakes::Wakes;
 
 /// The cluster's budgets.
 #[derive(Debug, Default)]
@@ -22,11 +22,11 @@ struct Budget {
 }
 
 /// Keeps the cluster's budgets as they are in the API.
-pub fn follow(mirror: &mut Mirror) {
-    mirror.follow::<PodDisruptionBudget>(|cluster, change| {
+pub fn watch(handlers: &mut EventHandlers) {
+    handlers.watch::<PodDisruptionBudget>(|cluster, change| {
         cluster.budgets.apply(change);
         // They never keep a pod from being evicted for a more important one.
-        Wakes::NONE
+        ClusterEvents::NONE
     });
 }
 

@@ -1,5 +1,5 @@
-//! What preemption does to others: its victims are told why they go, then deleted; less important pods lose what they were
-//! promised on the node.
+//! What preemption does to others: its victims get a condition, then are deleted; less important pods lose their
+//! nomination for the node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::victims::Candidate;
-use crate::framework::{Cycle, Effects, Task};
+use crate::framework::{Cycle, Handle, Task, TaskError};
 use crate::pod_info::{BY_PREEMPTION, PodInfo};
 
 /// A pod that was chosen to go. It counts as going from then on, although its deletion is not seen yet; if it cannot be deleted, or the
@@ -25,7 +25,7 @@ struct Victim {
 
 impl Victim {
     fn new(pod: Arc<PodInfo>) -> Self {
-        pod.chosen_to_go.store(true, Ordering::Relaxed);
+        pod.chosen_as_victim.store(true, Ordering::Relaxed);
         Self {
             pod,
             deleted: false,
@@ -36,12 +36,12 @@ impl Victim {
 impl Drop for Victim {
     fn drop(&mut self) {
         if !self.deleted {
-            self.pod.chosen_to_go.store(false, Ordering::Relaxed);
+            self.pod.chosen_as_victim.store(false, Ordering::Relaxed);
         }
     }
 }
 
-/// Makes the room that was found for the cycle's pod.
+/// Evicts the victims that were selected for the cycle's pod.
 pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
     let pod = cycle.pod.clone();
     let node = best.node.name.clone();
@@ -49,10 +49,10 @@ pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
     let victims = best.victims.into_iter();
     let victims = victims.filter(|p| p.pod.metadata.deletion_timestamp.is_none());
     let victims: Vec<Victim> = victims.map(Victim::new).collect();
-    Box::new(move |effects| {
+    Box::new(move |handle| {
         async move {
-            let withdrawn = behind.iter().map(|key| withdraw(&effects, key));
-            let evicted = victims.into_iter().map(|v| evict(v, &effects, &pod, &node));
+            let withdrawn = behind.iter().map(|key| withdraw(&handle, key));
+            let evicted = victims.into_iter().map(|v| evict(v, &handle, &pod, &node));
             let (_, evicted) = tokio::join!(join_all(withdrawn), join_all(evicted));
             evicted.into_iter().collect()
         }
@@ -62,12 +62,15 @@ pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
 
 async fn evict(
     mut victim: Victim,
-    effects: &Effects,
+    handle: &Handle,
     preemptor: &PodInfo,
     node: &str,
-) -> Result<(), String> {
+) -> Result<(), TaskError> {
     let pod = victim.pod.clone();
-    let failed = |status: api_machinery::Status| format!("{}: {}", pod.key, status.message);
+    let failed = |status| TaskError::Eviction {
+        pod: pod.key.clone(),
+        status: Box::new(status),
+    };
     let (namespace, name) = (pod.key.namespace(), &pod.key.name);
     let scheduler = preemptor.spec().and_then(|s| s.scheduler_name.as_deref());
     let scheduler = scheduler.unwrap_or_default();
@@ -80,11 +83,11 @@ async fn evict(
             "lastTransitionTime": Time(Timestamp::now()),
         }]},
     }));
-    let client = &effects.client;
-    // Whoever is gone, or has a successor of the same name, is in nobody's way.
+    let client = &handle.client;
+    // A victim that is gone, or was replaced by a pod of the same name, needs no eviction.
     match client.patch::<Pod>(namespace, name, "status", &patch).await {
         Err(status) if status.is_not_found() || status.is_conflict() => return Ok(()),
-        answer => answer.map_err(failed)?,
+        response => response.map_err(failed)?,
     };
     let options = DeleteOptions {
         uid: Some(pod.uid.clone()),
@@ -92,23 +95,23 @@ async fn evict(
     };
     match client.delete::<Pod>(namespace, name, &options).await {
         Err(status) if status.is_not_found() || status.is_conflict() => return Ok(()),
-        answer => answer.map_err(failed)?,
+        response => response.map_err(failed)?,
     }
     victim.deleted = true;
     let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-    let recorder = &effects.recorder;
+    let recorder = &handle.recorder;
     recorder.record(&pod.pod, EventType::Normal, "Preempted", message);
     Ok(())
 }
 
-/// A pod that waits for the node as well, but is less important: it finds another place sooner if it does not count on this one.
-async fn withdraw(effects: &Effects, key: &ObjectKey) {
+/// A pod that waits for the node as well, but is less important: it finds another node sooner if it does not count on this one.
+async fn withdraw(handle: &Handle, key: &ObjectKey) {
     let patch = Patch::Merge(json!({"status": {"nominatedNodeName": null}}));
-    let client = &effects.client;
-    let answer = client.patch::<Pod>(key.namespace(), &key.name, "status", &patch);
-    if let Err(status) = answer.await
+    let client = &handle.client;
+    let response = client.patch::<Pod>(key.namespace(), &key.name, "status", &patch);
+    if let Err(status) = response.await
         && !status.is_not_found()
     {
-        tracing::debug!(pod = %key, %status, "nomination not withdrawn");
+        tracing::debug!(pod = %key, %status, "failed to clear the pod's nominated node");
     }
 }

@@ -1,4 +1,6 @@
-//! Pods that have been promised room on a node that is still being made.
+//! Pods that are nominated for a node whose victims are still terminating.
+//!
+//! Upstream: `pkg/scheduler/backend/queue/nominator.go`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,12 +11,12 @@ use crate::pod_info::PodInfo;
 
 /// Which pods wait for which node.
 #[derive(Debug, Default)]
-pub struct Nominated {
+pub struct Nominator {
     by_node: HashMap<String, HashMap<ObjectKey, Arc<PodInfo>>>,
     nodes: HashMap<ObjectKey, String>,
 }
 
-impl Nominated {
+impl Nominator {
     /// An empty name says that the pod waits for no node any more.
     pub fn set(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.remove(&pod.key);
@@ -26,7 +28,7 @@ impl Nominated {
         there.insert(pod.key.clone(), pod);
     }
 
-    /// Answers whether the pod waited for a node.
+    /// Returns whether the pod waited for a node.
     pub fn remove(&mut self, key: &ObjectKey) -> bool {
         let Some(node) = self.nodes.remove(key) else {
             return false;
@@ -49,14 +51,14 @@ impl Nominated {
         self.nodes.get(key).map(String::as_str)
     }
 
-    /// Pods at least as important as `pod` that wait for the node: the pod must not take their room.
+    /// Pods at least as important as `pod` that wait for the node: the pod must not take their resources.
     pub fn ahead_of(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let there = self.by_node.get(node).into_iter().flatten();
         let ahead = there.filter(|(key, p)| **key != pod.key && p.priority >= pod.priority);
         ahead.map(|(_, p)| p.clone()).collect()
     }
 
-    /// Less important pods that wait for the node: the pod takes their room.
+    /// Less important pods that wait for the node: they lose their nomination.
     pub fn behind(&self, pod: &PodInfo, node: &str) -> Vec<ObjectKey> {
         let there = self.by_node.get(node).into_iter().flatten();
         let behind = there.filter(|(_, p)| p.priority < pod.priority);

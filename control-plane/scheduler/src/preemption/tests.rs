@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::cache::Cluster;
-use crate::decision::refusal_of;
+use crate::decision::rejection_of;
 use crate::pod_info::PodInfo;
 use crate::profile::Profile;
 use crate::state::{Decision, State};
@@ -59,7 +59,7 @@ fn cluster(pods: &[&str]) -> Cluster {
             let node: Node = serde_json::from_value(node).expect("a node");
             cluster.set_node(Arc::new(node));
         }
-        cluster.place(pod(text, &json!({})), name);
+        cluster.add_pod(pod(text, &json!({})), name);
     }
     cluster
 }
@@ -87,21 +87,21 @@ fn chosen(cluster: &Cluster, pod: &Arc<PodInfo>) -> String {
         cluster,
         args: &profile.args,
     };
-    let checks = Checks::prepare(cycle, &profile)
+    let filters = Filters::prepare(cycle, &profile)
         .ok()
         .expect("a pod for some node");
-    let mut refusals = Refusals {
+    let mut diagnosis = Diagnosis {
         total: cluster.nodes().len(),
-        ..Refusals::default()
+        ..Diagnosis::default()
     };
     for node in cluster.nodes() {
-        let refused = refusal_of(cycle, &checks, node);
-        refusals.add(pod, node, refused.expect("a full node"));
+        let rejected = rejection_of(cycle, &filters, node);
+        diagnosis.add(pod, node, rejected.expect("a full node"));
     }
-    if let Some(why) = not_eligible(cycle, &refusals) {
+    if let Some(why) = not_eligible(cycle, &diagnosis) {
         return why.to_owned();
     }
-    match choose(cycle, &checks, &refusals) {
+    match choose(cycle, &filters, &diagnosis) {
         Ok(best) => {
             let victims: Vec<&str> = best.victims.iter().map(|p| &*p.key.name).collect();
             let broken = match best.broken_budgets {
@@ -257,16 +257,17 @@ fn budgets_are_kept_where_that_is_possible() {
 
 #[test]
 fn pods_that_keep_others_away_go() {
-    let apart = json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
-    let apart = json!({"spec": {"affinity": {"podAntiAffinity":
-        {"requiredDuringSchedulingIgnoredDuringExecution": apart}}}});
+    let anti_affinity =
+        json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
+    let anti_affinity = json!({"spec": {"affinity": {"podAntiAffinity":
+        {"requiredDuringSchedulingIgnoredDuringExecution": anti_affinity}}}});
     let pods = ["1.1 low 1 app", "1.2 low 1", "2.1 high 1 app"];
-    let preemptor = pod("p high 1", &apart);
+    let preemptor = pod("p high 1", &anti_affinity);
     assert_eq!(chosen(&cluster(&pods), &preemptor), "1.1");
     let spread = json!({"metadata": {"labels": {"app": ""}}, "spec": {"topologySpreadConstraints": [{
         "maxSkew": 1, "topologyKey": "host", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": ""}}}]}});
-    // There is room for one of the two, but not without a skew.
+    // One of the two fits, but not without a skew.
     let pods = [
         "1.1 high 5 app",
         "2.1 low 1 app",
@@ -278,32 +279,32 @@ fn pods_that_keep_others_away_go() {
 }
 
 #[test]
-fn who_waits_for_room_takes_no_more_of_it() {
+fn a_nominated_pod_preempts_no_further_pods() {
     let pods = ["1.1 low 3", "2.1 low 3"];
     let never = json!({"spec": {"preemptionPolicy": "Never"}});
     let why = "not eligible due to preemptionPolicy=Never.";
     assert_eq!(chosen(&cluster(&pods), &pod("p high 3", &never)), why);
 
     let preemptor = pod("p high 3", &json!({}));
-    let mut promised = cluster(&pods);
-    promised.nominated.set(preemptor.clone(), "1");
-    assert!(!chosen(&promised, &preemptor).starts_with("not eligible"));
+    let mut nominated = cluster(&pods);
+    nominated.nominated.set(preemptor.clone(), "1");
+    assert!(!chosen(&nominated, &preemptor).starts_with("not eligible"));
     let waits = "not eligible due to a terminating pod on the nominated node.";
     let victim = |reason: &str| {
         let gone = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "status": {"conditions":
             [{"type": "DisruptionTarget", "status": "True", "reason": reason}]}});
         pod("1.1 low 3", &gone)
     };
-    promised.place(victim("EvictionByEvictionAPI"), "1");
-    assert!(!chosen(&promised, &preemptor).starts_with("not eligible"));
-    promised.place(victim("PreemptionByScheduler"), "1");
-    assert_eq!(chosen(&promised, &preemptor), waits);
-    promised.nominated.set(preemptor.clone(), "");
-    assert!(!chosen(&promised, &preemptor).starts_with("not eligible"));
+    nominated.add_pod(victim("EvictionByEvictionAPI"), "1");
+    assert!(!chosen(&nominated, &preemptor).starts_with("not eligible"));
+    nominated.add_pod(victim("PreemptionByScheduler"), "1");
+    assert_eq!(chosen(&nominated, &preemptor), waits);
+    nominated.nominated.set(preemptor.clone(), "");
+    assert!(!chosen(&nominated, &preemptor).starts_with("not eligible"));
 }
 
 #[test]
-fn promised_room_is_taken() {
+fn a_nominated_node_is_used() {
     let mut cluster = cluster(&["1.1 low 2", "1.2 low 2"]);
     cluster.nominated.set(pod("q high 2", &json!({})), "1");
     assert_eq!(chosen(&cluster, &pod("p high 2", &json!({}))), "1.1 1.2");
@@ -312,14 +313,14 @@ fn promised_room_is_taken() {
 
 /// Not a test: it prints, and is run by hand with optimisation.
 #[test]
-#[ignore = "prints figures"]
-fn room_in_a_large_cluster() {
+#[ignore = "prints timings"]
+fn preemption_in_a_large_cluster() {
     const NODES: usize = 5_000;
     const PODS: usize = 1_000;
     let place = |node: usize| (0..5).map(move |i| format!("{node}.{i} low 1 @{i}"));
     let pods: Vec<String> = (0..NODES).flat_map(place).collect();
     let pods: Vec<&str> = pods.iter().map(String::as_str).collect();
-    for (title, priority) in [("with room to make", "high"), ("without", "low")] {
+    for (title, priority) in [("with victims", "high"), ("without", "low")] {
         let mut state = State::default();
         state.cluster = cluster(&pods);
         let now = Instant::now();
@@ -329,12 +330,12 @@ fn room_in_a_large_cluster() {
             state.queue.add(pod(&text, &json!({})), now);
         }
         let start = std::time::Instant::now();
-        let mut promised = 0;
+        let mut nominated = 0;
         while let Some(decision) = state.decide(now) {
             let waits = matches!(&decision, Decision::Wait(_, u) if u.task.is_some());
-            promised += usize::from(waits);
+            nominated += usize::from(waits);
         }
         let each = start.elapsed().as_secs_f64() * 1e6 / PODS as f64;
-        println!("{title:20} {promised} promises, {each:.0} us for each pod");
+        println!("{title:20} {nominated} nominations, {each:.0} us for each pod");
     }
 }

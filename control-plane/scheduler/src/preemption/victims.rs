@@ -6,9 +6,9 @@ use std::sync::Arc;
 use api_client::ObjectKey;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::checks::Checks;
-use crate::decision::refusal_of;
-use crate::framework::{Cycle, Refusal};
+use crate::decision::rejection_of;
+use crate::filters::Filters;
+use crate::framework::{Cycle, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
@@ -51,24 +51,24 @@ impl Candidate<'_> {
 /// The fewest and least important pods without which the node takes the pod.
 pub fn select<'a>(
     cycle: Cycle<'a>,
-    checks: &Checks<'a>,
+    filters: &Filters<'a>,
     node: &'a NodeInfo,
-) -> Result<Candidate<'a>, Refusal> {
+) -> Result<Candidate<'a>, Rejection> {
     if !cycle.cluster.priorities.any_below(cycle.pod.priority) {
-        return Err(Refusal::by_node(NO_VICTIMS));
+        return Err(Rejection::unresolvable(NO_VICTIMS));
     }
     let pods = node.pods.values();
     let below = pods.filter(|p| p.priority < cycle.pod.priority);
     let mut below: Vec<Arc<PodInfo>> = below.cloned().collect();
     if below.is_empty() {
-        return Err(Refusal::by_node(NO_VICTIMS));
+        return Err(Rejection::unresolvable(NO_VICTIMS));
     }
     let mut trial = node.trial();
     for pod in &below {
         trial.remove_pod(&pod.key);
     }
-    if let Some(refused) = refusal_of(cycle, checks, &trial) {
-        return Err(refused.refusal);
+    if let Some(rejected) = rejection_of(cycle, filters, &trial) {
+        return Err(rejected.rejection);
     }
     below.sort_by(|a, b| importance(a).cmp(&importance(b)));
     // Who may come back does so, those with a budget first.
@@ -76,7 +76,7 @@ pub fn select<'a>(
     let mut victims = Vec::new();
     let mut spare = |pod: Arc<PodInfo>| {
         trial.add_pod(pod.clone());
-        let fits = refusal_of(cycle, checks, &trial).is_none();
+        let fits = rejection_of(cycle, filters, &trial).is_none();
         if !fits {
             trial.remove_pod(&pod.key);
             victims.push(pod);
@@ -90,7 +90,7 @@ pub fn select<'a>(
     if victims.is_empty() {
         let name = &node.name;
         let why = format!("expected at least one victim pod on node \"{name}\"");
-        return Err(Refusal::by_node(why));
+        return Err(Rejection::unresolvable(why));
     }
     victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
     Ok(Candidate {

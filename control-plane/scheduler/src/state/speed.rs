@@ -57,7 +57,7 @@ fn measure(title: &str, services: bool, spec: &Value) {
 }
 
 #[test]
-#[ignore = "prints figures"]
+#[ignore = "prints timings"]
 fn decisions_in_a_large_cluster() {
     let selector = json!({"matchLabels": {"app": "APP"}});
     let hostname = "kubernetes.io/hostname";
@@ -72,10 +72,19 @@ fn decisions_in_a_large_cluster() {
     measure("spread over zones", false, &spread("DoNotSchedule"));
     measure("spread softly", false, &spread("ScheduleAnyway"));
     let term = json!({"topologyKey": hostname, "labelSelector": selector});
-    let apart = |how: &str, terms: Value| json!({"affinity": {"podAntiAffinity": {how: terms}}});
+    let anti_affinity =
+        |how: &str, terms: Value| json!({"affinity": {"podAntiAffinity": {how: terms}}});
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
-    measure("one per node", false, &apart(required, json!([term])));
+    measure(
+        "one per node",
+        false,
+        &anti_affinity(required, json!([term])),
+    );
     let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
     let terms = json!([{"weight": 100, "podAffinityTerm": term}]);
-    measure("rather one per node", false, &apart(preferred, terms));
+    measure(
+        "rather one per node",
+        false,
+        &anti_affinity(preferred, terms),
+    );
 }

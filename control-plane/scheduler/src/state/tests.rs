@@ -1,7 +1,7 @@
-//! Decisions from end to end: nodes and pods in, places or messages out.
+//! Decisions from end to end: nodes and pods in, node names or messages out.
 
 use super::*;
-use crate::wakes::Wakes;
+use crate::cluster_events::ClusterEvents;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
@@ -30,37 +30,37 @@ fn state(nodes: &[Arc<Node>]) -> State {
     state
 }
 
-/// Places one pod; answers the node, or the message up to what preemption adds.
-fn place_in(state: &mut State, pod: Arc<PodInfo>) -> String {
-    let answer = place_or_say_all(state, pod);
-    let end = answer.find(" preemption: ").unwrap_or(answer.len());
-    answer[..end].to_owned()
+/// Schedules one pod; returns the node, or the message up to what preemption adds.
+fn schedule_in(state: &mut State, pod: Arc<PodInfo>) -> String {
+    let outcome = schedule_with_full_message(state, pod);
+    let end = outcome.find(" preemption: ").unwrap_or(outcome.len());
+    outcome[..end].to_owned()
 }
 
-fn place_or_say_all(state: &mut State, pod: Arc<PodInfo>) -> String {
+fn schedule_with_full_message(state: &mut State, pod: Arc<PodInfo>) -> String {
     let now = Instant::now();
     state.queue.add(pod, now);
     match state.decide(now).unwrap() {
         Decision::Bind { node, .. } => node,
-        Decision::Wait(_, unplaced) => unplaced.error.to_string(),
+        Decision::Wait(_, failure) => failure.error.to_string(),
     }
 }
 
-/// Places pods with these specs one after the other.
-fn place(nodes: &[Arc<Node>], specs: &[Value]) -> Vec<String> {
+/// Schedules pods with these specs one after the other.
+fn schedule(nodes: &[Arc<Node>], specs: &[Value]) -> Vec<String> {
     let mut state = state(nodes);
     let specs = specs.iter().enumerate();
-    let place = |(i, spec): (usize, &Value)| {
+    let schedule = |(i, spec): (usize, &Value)| {
         let pod = pod(&format!("p{i}"), json!({"spec": spec}));
-        place_in(&mut state, pod)
+        schedule_in(&mut state, pod)
     };
-    specs.map(place).collect()
+    specs.map(schedule).collect()
 }
 
 #[test]
-fn pods_go_where_there_is_room_until_there_is_none() {
+fn pods_go_where_they_fit_until_all_nodes_are_full() {
     let nodes = [node("a", "1", json!({})), node("b", "500m", json!({}))];
-    let mut placed = place(&nodes, &[json!({}), json!({}), json!({}), json!({})]);
+    let mut placed = schedule(&nodes, &[json!({}), json!({}), json!({}), json!({})]);
     let last = placed.pop().unwrap();
     placed.sort();
     assert_eq!(placed, ["a", "a", "b"]);
@@ -68,16 +68,19 @@ fn pods_go_where_there_is_room_until_there_is_none() {
 }
 
 #[test]
-fn alike_pods_are_told_the_same_until_something_changes() {
+fn equivalent_pods_get_the_same_message_until_something_changes() {
     let mut state = state(&[node("a", "500m", json!({}))]);
-    place_in(&mut state, pod("1", json!({})));
-    let told = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: \
+    schedule_in(&mut state, pod("1", json!({})));
+    let message = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: \
                 1 No preemption victims found for incoming pod.";
     for name in ["2", "3"] {
-        assert_eq!(place_or_say_all(&mut state, pod(name, json!({}))), told);
+        assert_eq!(
+            schedule_with_full_message(&mut state, pod(name, json!({}))),
+            message
+        );
     }
     state.cluster.set_node(node("b", "500m", json!({})));
-    assert_eq!(place_in(&mut state, pod("4", json!({}))), "b");
+    assert_eq!(schedule_in(&mut state, pod("4", json!({}))), "b");
 }
 
 #[test]
@@ -89,14 +92,14 @@ fn each_reason_is_counted() {
         node("c", "1", json!({})),
     ];
     assert_eq!(
-        place(&nodes, &[json!({"nodeSelector": {"disk": "ssd"}})]),
+        schedule(&nodes, &[json!({"nodeSelector": {"disk": "ssd"}})]),
         [
             "0/3 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, \
           1 node(s) had untolerated taint(s), 1 node(s) were unschedulable."
         ]
     );
     assert_eq!(
-        place(&[], &[json!({})]),
+        schedule(&[], &[json!({})]),
         ["no nodes available to schedule pods"]
     );
 }
@@ -105,8 +108,11 @@ fn each_reason_is_counted() {
 fn anti_affinity_keeps_pods_apart_and_affinity_brings_them_together() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let term = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "x"}}}]);
-    let apart = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
-    let mut placed = place(&nodes, &[apart.clone(), apart.clone(), apart]);
+    let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
+    let mut placed = schedule(
+        &nodes,
+        &[anti_affinity.clone(), anti_affinity.clone(), anti_affinity],
+    );
     let last = placed.pop().unwrap();
     placed.sort();
     assert_eq!(placed, ["a", "b"]);
@@ -115,7 +121,7 @@ fn anti_affinity_keeps_pods_apart_and_affinity_brings_them_together() {
         "0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules."
     );
     let together = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
-    let placed = place(&nodes, &[together.clone(), together.clone(), together]);
+    let placed = schedule(&nodes, &[together.clone(), together.clone(), together]);
     assert!(placed.iter().all(|n| *n == placed[0]), "{placed:?}");
 }
 
@@ -125,7 +131,7 @@ fn host_ports_and_spread_constraints_are_kept() {
     let web = json!([{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}], "restartPolicy": "Always"}]);
     let port = json!({"containers": web});
     let of_sidecar = json!({"containers": [{"name": "a"}], "initContainers": web});
-    let mut placed = place(&nodes, &[port.clone(), of_sidecar, port]);
+    let mut placed = schedule(&nodes, &[port.clone(), of_sidecar, port]);
     assert_eq!(
         placed.pop().unwrap(),
         "0/2 nodes are available: 2 node(s) didn't have free ports for the requested pod ports."
@@ -134,7 +140,7 @@ fn host_ports_and_spread_constraints_are_kept() {
         "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "x"}},
     }]});
-    let mut placed = place(
+    let mut placed = schedule(
         &nodes,
         &[spread.clone(), spread.clone(), spread.clone(), spread],
     );
@@ -155,7 +161,7 @@ fn every_lacking_resource_is_named() {
     let wants = json!({"cpu": "2", "memory": "8Gi", "example.com/gpu": "1"});
     let spec = json!({"containers": [{"name": "c", "resources": {"requests": wants}}]});
     assert_eq!(
-        place(&nodes, &[spec]),
+        schedule(&nodes, &[spec]),
         [
             "0/2 nodes are available: 1 Insufficient example.com/gpu, 1 Too many pods, 2 Insufficient cpu, \
              2 Insufficient memory."
@@ -175,7 +181,7 @@ fn a_pod_may_name_its_nodes() {
         json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
     };
     assert_eq!(
-        place(
+        schedule(
             &nodes,
             &[on(&["b"]), on(&["b"]), on(&["b"]), on(&["a", "b"])]
         ),
@@ -194,7 +200,7 @@ fn namespaces_are_selected_by_their_labels() {
     let labels = |team: &str| [("team".to_owned(), team.to_owned())].into();
     state.cluster.namespaces.set("blue", labels("blue"));
     state.cluster.namespaces.set("red", labels("red"));
-    let place = |state: &mut State, name: &str, namespace: &str, team: &str| {
+    let schedule = |state: &mut State, name: &str, namespace: &str, team: &str| {
         let term = json!([{
             "topologyKey": "kubernetes.io/hostname", "labelSelector": {},
             "namespaceSelector": {"matchLabels": {"team": team}},
@@ -202,19 +208,19 @@ fn namespaces_are_selected_by_their_labels() {
         let affinity =
             json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}});
         let extra = json!({"metadata": {"namespace": namespace}, "spec": {"affinity": affinity}});
-        place_in(state, pod(name, extra))
+        schedule_in(state, pod(name, extra))
     };
-    let first = place(&mut state, "1", "blue", "blue");
-    let second = place(&mut state, "2", "red", "blue");
+    let first = schedule(&mut state, "1", "blue", "blue");
+    let second = schedule(&mut state, "2", "red", "blue");
     assert_ne!(first, second, "the second keeps away from blue pods");
-    let third = place(&mut state, "3", "blue", "red");
+    let third = schedule(&mut state, "3", "blue", "red");
     let reasons = "1 node(s) didn't match pod anti-affinity rules, 1 node(s) didn't satisfy existing pods anti-affinity rules.";
     assert_eq!(third, format!("0/2 nodes are available: {reasons}"));
-    assert_eq!(place(&mut state, "4", "other", "green").len(), 1);
+    assert_eq!(schedule(&mut state, "4", "other", "green").len(), 1);
 }
 
 #[test]
-fn pods_that_run_already_have_their_wishes_too() {
+fn the_affinity_of_running_pods_counts_too() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "x"}}});
     let preferred = json!([{"weight": 100, "podAffinityTerm": term}]);
@@ -228,14 +234,14 @@ fn pods_that_run_already_have_their_wishes_too() {
         (wants("podAffinity", "required", &json!([term])), true),
     ] {
         let mut state = state(&nodes);
-        let first = place_in(&mut state, pod("first", extra.clone()));
-        let second = place_in(&mut state, pod("second", json!({})));
+        let first = schedule_in(&mut state, pod("first", extra.clone()));
+        let second = schedule_in(&mut state, pod("second", json!({})));
         assert_eq!(first == second, expect_same, "{extra}");
     }
 }
 
 #[test]
-fn pods_of_one_service_are_spread_without_being_told() {
+fn pods_of_one_service_are_spread_by_default() {
     let zone = |zone: &str| json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
     let nodes = [
         node("a1", "4", zone("a")),
@@ -250,7 +256,7 @@ fn pods_of_one_service_are_spread_without_being_told() {
         .set_service("default", "x", Some(selector));
     let mut placed = Vec::new();
     for name in ["1", "2", "3"] {
-        placed.push(place_in(&mut state, pod(name, json!({}))));
+        placed.push(schedule_in(&mut state, pod(name, json!({}))));
     }
     assert_ne!(placed[0][..1], placed[1][..1], "zones first: {placed:?}");
     placed.sort();
@@ -266,7 +272,7 @@ fn nodes_that_have_the_image_are_preferred() {
         node("c", "4", json!({})),
     ];
     let spec = json!({"containers": [{"name": "c", "image": "example.com/db"}]});
-    assert_eq!(place(&nodes, &[spec]), ["b"]);
+    assert_eq!(schedule(&nodes, &[spec]), ["b"]);
 }
 
 #[test]
@@ -274,38 +280,38 @@ fn what_is_remembered_of_a_node_ends_with_its_changes() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let mut state = state(&nodes);
     for name in ["1", "2"] {
-        place_in(&mut state, pod(name, json!({})));
+        schedule_in(&mut state, pod(name, json!({})));
     }
     let cordoned = json!({"spec": {"unschedulable": true}});
     state.cluster.set_node(node("a", "4", cordoned));
     for name in ["3", "4"] {
-        assert_eq!(place_in(&mut state, pod(name, json!({}))), "b");
+        assert_eq!(schedule_in(&mut state, pod(name, json!({}))), "b");
     }
     state.cluster.remove_node("b");
     state.cluster.set_node(node("a", "4", json!({})));
-    assert_eq!(place_in(&mut state, pod("5", json!({}))), "a");
+    assert_eq!(schedule_in(&mut state, pod("5", json!({}))), "a");
 }
 
 #[test]
-fn who_gives_up_its_place_leaves_that_of_its_successor() {
+fn forgetting_a_pod_keeps_its_successor_of_the_same_name() {
     let mut state = state(&[node("a", "500m", json!({}))]);
     let [first, second] = ["1", "2"].map(|uid| pod("db-0", json!({"metadata": {"uid": uid}})));
-    assert_eq!(place_in(&mut state, first.clone()), "a");
+    assert_eq!(schedule_in(&mut state, first.clone()), "a");
     state.cluster.remove_pod(&first.key);
-    assert_eq!(place_in(&mut state, second.clone()), "a");
+    assert_eq!(schedule_in(&mut state, second.clone()), "a");
     state.forget(&first, "a");
     let none = "0/1 nodes are available: 1 Insufficient cpu.";
-    assert_eq!(place_in(&mut state, pod("other", json!({}))), none);
+    assert_eq!(schedule_in(&mut state, pod("other", json!({}))), none);
     state.forget(&second, "a");
-    assert_eq!(place_in(&mut state, pod("other", json!({}))), "a");
+    assert_eq!(schedule_in(&mut state, pod("other", json!({}))), "a");
 }
 
 #[test]
-fn equal_nodes_have_their_turn() {
+fn equal_nodes_are_chosen_round_robin() {
     let large = json!({"status": {"allocatable": {"memory": "1000Gi", "pods": "100"}}});
     let nodes = ["a", "b", "c"].map(|name| node(name, "1000", large.clone()));
     let small = json!({"containers": [{"name": "c"}]});
-    let mut placed = place(&nodes, &vec![small; 6]);
+    let mut placed = schedule(&nodes, &vec![small; 6]);
     placed.sort();
     assert_eq!(placed, ["a", "a", "b", "b", "c", "c"]);
 }
@@ -317,18 +323,22 @@ fn pods_that_come_help_those_who_want_company() {
         let mut state = state(&[node("a", "4", json!({}))]);
         let other = pod("there", json!({"metadata": {"labels": {"app": "y"}}}));
         if is_there {
-            state.cluster.place(other, "a");
+            state.cluster.add_pod(other, "a");
         }
         let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": terms});
         let now = Instant::now();
         let new = pod("new", json!({"spec": {"affinity": {what: required}}}));
         state.queue.add(new, now);
-        let Some(Decision::Wait(_, unplaced)) = state.decide(now) else {
+        let Some(Decision::Wait(_, failure)) = state.decide(now) else {
             panic!("{what} is not heeded");
         };
-        let wakes = unplaced.error.wakes;
-        assert_eq!(wakes.intersects(Wakes::POD_PLACED), !is_there, "{what}");
-        assert!(wakes.intersects(Wakes::POD_GONE), "{what}");
+        let events = failure.error.events;
+        assert_eq!(
+            events.intersects(ClusterEvents::POD_ASSIGNED),
+            !is_there,
+            "{what}"
+        );
+        assert!(events.intersects(ClusterEvents::POD_DELETED), "{what}");
     }
 }
 
@@ -349,7 +359,7 @@ fn names_of_nodes_that_are_gone_are_forgotten() {
 fn filters_see_a_trial_copy_as_a_node_without_some_of_its_pods() {
     let hostname = "kubernetes.io/hostname";
     let selector = json!({"matchLabels": {"app": "x"}});
-    let apart = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
+    let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
         [{"topologyKey": hostname, "labelSelector": selector}]}}});
     let spread = json!({"topologySpreadConstraints": [{
         "maxSkew": 1, "topologyKey": hostname, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector,
@@ -357,11 +367,11 @@ fn filters_see_a_trial_copy_as_a_node_without_some_of_its_pods() {
     let port =
         json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]});
     let large = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "3"}}}]});
-    for spec in [apart, spread, port, large] {
+    for spec in [anti_affinity, spread, port, large] {
         let mut state = state(&[node("a", "4", json!({})), node("b", "1", json!({}))]);
         let extra = json!({"spec": spec});
         let on_a = pod("there", extra.clone());
-        state.cluster.place(on_a.clone(), "a");
+        state.cluster.add_pod(on_a.clone(), "a");
         state.cluster.arrange();
         let newcomer = pod("new", extra);
         let profile = Profile::default();
@@ -370,15 +380,15 @@ fn filters_see_a_trial_copy_as_a_node_without_some_of_its_pods() {
             cluster: &state.cluster,
             args: &profile.args,
         };
-        let checks = crate::checks::Checks::prepare(cycle, &profile)
+        let filters = crate::filters::Filters::prepare(cycle, &profile)
             .ok()
             .unwrap();
         let mut trial = state.cluster.node("a").unwrap().trial();
-        let refused = checks.refusal(&trial);
-        assert!(refused.is_some_and(|r| r.refusal.removal_helps), "{spec}");
+        let rejected = filters.rejection(&trial);
+        assert!(rejected.is_some_and(|r| r.rejection.resolvable), "{spec}");
         trial.remove_pod(&on_a.key);
-        assert!(checks.refusal(&trial).is_none(), "{spec}");
+        assert!(filters.rejection(&trial).is_none(), "{spec}");
         trial.add_pod(on_a);
-        assert!(checks.refusal(&trial).is_some(), "{spec}");
+        assert!(filters.rejection(&trial).is_some(), "{spec}");
     }
 }

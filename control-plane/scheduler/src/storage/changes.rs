@@ -1,4 +1,4 @@
-//! How claims, volumes and what stands beside them come into the picture, and which changes may help a pod that waits.
+//! How claims, volumes and what stands beside them come into the cache, and which changes may help a pod that waits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use k8s_openapi::api::storage::v1::{
 };
 
 use super::Storage;
-use super::pools::largest_volume;
+use super::capacities::largest_volume;
 use super::volumes::name_of;
 use super::waiters::Waiters;
 use crate::cache::Cluster;
-use crate::mirror::Mirror;
-use crate::wakes::Wakes;
+use crate::cluster_events::ClusterEvents;
+use crate::event_handlers::EventHandlers;
 
 /// Whom a change of a claim or volume may help.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Helped {
+pub enum Requeue {
     Nobody,
     UsersOf(ObjectKey),
     /// All pods that wait for something about volumes.
@@ -30,64 +30,66 @@ pub enum Helped {
 }
 
 /// Keeps [`Cluster::storage`](crate::cache::Cluster::storage) current.
-pub fn follow(mirror: &mut Mirror) {
-    mirror.follow(|cluster, change| {
+pub fn watch(handlers: &mut EventHandlers) {
+    handlers.watch(|cluster, change| {
         let helped = cluster.storage.claim_changed(change);
         wake(cluster, &helped)
     });
-    mirror.follow(|cluster, change| {
+    handlers.watch(|cluster, change| {
         let helped = cluster.storage.volume_changed(change);
         wake(cluster, &helped)
     });
-    mirror.follow(|cluster, change| cluster.storage.class_changed(change));
-    mirror.follow(|cluster, change| cluster.storage.driver_changed(change));
-    mirror.follow(|cluster, change| cluster.storage.csi_node_changed(change));
-    mirror.follow(|cluster, change| cluster.storage.pool_changed(change));
-    mirror.follow(|cluster, change| cluster.storage.attachment_changed(change));
-    mirror.follow_some(Waiters::concerns, |cluster, change| {
+    handlers.watch(|cluster, change| cluster.storage.class_changed(change));
+    handlers.watch(|cluster, change| cluster.storage.driver_changed(change));
+    handlers.watch(|cluster, change| cluster.storage.csi_node_changed(change));
+    handlers.watch(|cluster, change| cluster.storage.capacity_changed(change));
+    handlers.watch(|cluster, change| cluster.storage.attachment_changed(change));
+    handlers.watch_filtered(Waiters::concerns, |cluster, change| {
         cluster.storage.waiters.pod_changed(change);
-        Wakes::NONE
+        ClusterEvents::NONE
     });
     let is_deleted = |change: &Change<Node>| matches!(change, Change::Deleted(_));
-    mirror.follow_some(is_deleted, |cluster, change| {
+    handlers.watch_filtered(is_deleted, |cluster, change| {
         let name = change.object().metadata.name.as_deref();
         cluster.storage.reserved.node_gone(name.unwrap_or_default());
-        Wakes::NONE
+        ClusterEvents::NONE
     });
 }
 
 /// Wakes single pods where only these are concerned.
-fn wake(cluster: &mut Cluster, helped: &Helped) -> Wakes {
+fn wake(cluster: &mut Cluster, helped: &Requeue) -> ClusterEvents {
     match helped {
-        Helped::Nobody => Wakes::NONE,
-        Helped::UsersOf(claim) => {
+        Requeue::Nobody => ClusterEvents::NONE,
+        Requeue::UsersOf(claim) => {
             let pods = cluster.storage.waiters.of(claim).cloned();
-            cluster.woken.extend(pods.map(|pod| (pod, Wakes::STORAGE)));
-            Wakes::NONE
+            cluster
+                .woken
+                .extend(pods.map(|pod| (pod, ClusterEvents::STORAGE)));
+            ClusterEvents::NONE
         }
-        Helped::Everyone => Wakes::STORAGE,
+        Requeue::Everyone => ClusterEvents::STORAGE,
     }
 }
 
 impl Storage {
-    pub(super) fn claim_changed(&mut self, change: &Change<PersistentVolumeClaim>) -> Helped {
+    pub(super) fn claim_changed(&mut self, change: &Change<PersistentVolumeClaim>) -> Requeue {
         let key = ObjectKey::of(change.object().as_ref());
         self.reserved.claim_changed(&key);
         let (old, new) = match change {
             Change::Applied { old, new } => (old, new),
             Change::Deleted(_) => {
                 self.claims.remove(&key);
-                return Helped::Nobody;
+                return Requeue::Nobody;
             }
         };
         self.claims.insert(key.clone(), new.clone());
         match old.as_deref().is_some_and(|old| use_of(old) == use_of(new)) {
-            true => Helped::Nobody,
-            false => Helped::UsersOf(key),
+            true => Requeue::Nobody,
+            false => Requeue::UsersOf(key),
         }
     }
 
-    pub(super) fn volume_changed(&mut self, change: &Change<PersistentVolume>) -> Helped {
+    pub(super) fn volume_changed(&mut self, change: &Change<PersistentVolume>) -> Requeue {
         if let Some(claim) = claim_key(change.object()) {
             self.reserved.claim_changed(&claim);
         }
@@ -95,7 +97,7 @@ impl Storage {
             Change::Applied { old, new } => (old, new),
             Change::Deleted(last) => {
                 self.volumes.remove(name_of(last));
-                return Helped::Nobody;
+                return Requeue::Nobody;
             }
         };
         self.volumes.set(new);
@@ -103,12 +105,12 @@ impl Storage {
             self.reserved.claim_changed(&claim);
         }
         match claim_key(new) {
-            Some(claim) => Helped::UsersOf(claim),
-            None => Helped::Everyone,
+            Some(claim) => Requeue::UsersOf(claim),
+            None => Requeue::Everyone,
         }
     }
 
-    pub(super) fn class_changed(&mut self, change: &Change<StorageClass>) -> Wakes {
+    pub(super) fn class_changed(&mut self, change: &Change<StorageClass>) -> ClusterEvents {
         let name = change.object().metadata.name.clone().unwrap_or_default();
         let old = apply(&mut self.classes, name, change);
         storage_if(helps(change, old, |old, new| {
@@ -116,7 +118,7 @@ impl Storage {
         }))
     }
 
-    pub(super) fn driver_changed(&mut self, change: &Change<CSIDriver>) -> Wakes {
+    pub(super) fn driver_changed(&mut self, change: &Change<CSIDriver>) -> ClusterEvents {
         let name = change.object().metadata.name.clone().unwrap_or_default();
         let old = apply(&mut self.drivers, name, change);
         storage_if(helps(change, old, |old, new| {
@@ -124,7 +126,7 @@ impl Storage {
         }))
     }
 
-    pub(super) fn csi_node_changed(&mut self, change: &Change<CSINode>) -> Wakes {
+    pub(super) fn csi_node_changed(&mut self, change: &Change<CSINode>) -> ClusterEvents {
         let name = change.object().metadata.name.clone().unwrap_or_default();
         let old = apply(&mut self.csi_nodes, name, change);
         storage_if(helps(change, old, |old, new| {
@@ -132,36 +134,42 @@ impl Storage {
         }))
     }
 
-    pub(super) fn pool_changed(&mut self, change: &Change<CSIStorageCapacity>) -> Wakes {
+    pub(super) fn capacity_changed(
+        &mut self,
+        change: &Change<CSIStorageCapacity>,
+    ) -> ClusterEvents {
         match change {
             Change::Applied { old, new } => {
-                self.pools.set(old.as_deref(), new);
+                self.capacities.set(old.as_deref(), new);
                 let before = old.as_deref().and_then(largest_volume);
                 let grew = largest_volume(new) > before;
                 storage_if(old.is_none() || grew)
             }
             Change::Deleted(last) => {
-                self.pools.remove(last);
-                Wakes::NONE
+                self.capacities.remove(last);
+                ClusterEvents::NONE
             }
         }
     }
 
-    pub(super) fn attachment_changed(&mut self, change: &Change<VolumeAttachment>) -> Wakes {
+    pub(super) fn attachment_changed(
+        &mut self,
+        change: &Change<VolumeAttachment>,
+    ) -> ClusterEvents {
         match change {
             Change::Applied { new, .. } => {
                 self.in_use.attach(new);
-                Wakes::NONE
+                ClusterEvents::NONE
             }
             Change::Deleted(last) => {
                 self.in_use.detach(last);
-                Wakes::DETACHED
+                ClusterEvents::DETACHED
             }
         }
     }
 }
 
-/// Enters the change; answers what was there before.
+/// Enters the change; returns what was there before.
 fn apply<K>(
     known: &mut HashMap<String, Arc<K>>,
     name: String,
@@ -181,8 +189,12 @@ fn helps<K>(change: &Change<K>, old: Option<Arc<K>>, differs: fn(&K, &K) -> bool
     }
 }
 
-fn storage_if(helps: bool) -> Wakes {
-    if helps { Wakes::STORAGE } else { Wakes::NONE }
+fn storage_if(helps: bool) -> ClusterEvents {
+    if helps {
+        ClusterEvents::STORAGE
+    } else {
+        ClusterEvents::NONE
+    }
 }
 
 /// What pods that use the claim depend on.

@@ -20,7 +20,7 @@ pub struct InUse {
 }
 
 impl InUse {
-    pub fn place(&mut self, claims: Vec<ObjectKey>, node: &str) {
+    pub fn add(&mut self, claims: Vec<ObjectKey>, node: &str) {
         if claims.is_empty() {
             return;
         }

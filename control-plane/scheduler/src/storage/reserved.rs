@@ -1,6 +1,6 @@
-//! What was promised to pods that have a node but are not bound yet: existing volumes, and nodes on which new ones are made.
+//! Assumed bindings of pods that have a node but are not bound yet: existing volumes, and nodes on which new ones are made.
 //!
-//! The API shows a promise only once it is written, and somebody else may be decided about before that. A promise ends when
+//! The API shows a binding only once it is written, and another pod may be scheduled before that. The assumption ends when
 //! the pod is bound, or when it gives up.
 
 use std::collections::HashMap;
@@ -10,18 +10,18 @@ use api_client::ObjectKey;
 use tokio::sync::Notify;
 
 /// A claim, and the name of the volume that it gets; none if one is to be made.
-pub type Promise = (ObjectKey, Option<String>);
+pub type AssumedBinding = (ObjectKey, Option<String>);
 
-/// All promises.
+/// All assumed bindings.
 #[derive(Debug, Default)]
 pub struct Reserved {
     pods: HashMap<ObjectKey, Reservation>,
-    claims: HashMap<ObjectKey, Promised>,
-    /// Promised volumes.
+    claims: HashMap<ObjectKey, Assumed>,
+    /// Assumed volumes.
     volumes: HashMap<String, ObjectKey>,
 }
 
-/// What one pod was promised.
+/// What is assumed for one pod.
 #[derive(Debug)]
 struct Reservation {
     node: String,
@@ -32,7 +32,7 @@ struct Reservation {
 
 /// What one claim gets.
 #[derive(Debug)]
-pub struct Promised {
+pub struct Assumed {
     pub node: String,
     pub volume: Option<String>,
     /// Several pods may share a claim.
@@ -40,42 +40,47 @@ pub struct Promised {
 }
 
 impl Reserved {
-    /// Remembers what the pod gets on the node. The answer tells whenever something about it changes.
-    pub fn promise(&mut self, pod: &ObjectKey, node: &str, promises: Vec<Promise>) -> Arc<Notify> {
+    /// Remembers what the pod gets on the node. The result signals whenever something about it changes.
+    pub fn assume(
+        &mut self,
+        pod: &ObjectKey,
+        node: &str,
+        bindings: Vec<AssumedBinding>,
+    ) -> Arc<Notify> {
         self.release(pod);
         let changed = Arc::new(Notify::new());
-        for (claim, volume) in &promises {
+        for (claim, volume) in &bindings {
             if let Some(volume) = volume {
                 self.volumes.insert(volume.clone(), claim.clone());
             }
-            let promised = self.claims.entry(claim.clone());
-            let promised = promised.or_insert_with(|| Promised {
+            let assumed = self.claims.entry(claim.clone());
+            let assumed = assumed.or_insert_with(|| Assumed {
                 node: node.to_owned(),
                 volume: volume.clone(),
                 pods: Vec::new(),
             });
-            promised.pods.push(pod.clone());
+            assumed.pods.push(pod.clone());
         }
         let reservation = Reservation {
             node: node.to_owned(),
-            claims: promises.into_iter().map(|(claim, _)| claim).collect(),
+            claims: bindings.into_iter().map(|(claim, _)| claim).collect(),
             changed: changed.clone(),
         };
         self.pods.insert(pod.clone(), reservation);
         changed
     }
 
-    /// The pod needs no promises any more.
+    /// Reverts the pod's assumed bindings.
     pub fn release(&mut self, pod: &ObjectKey) {
         let Some(reservation) = self.pods.remove(pod) else {
             return;
         };
         for claim in &reservation.claims {
-            let Some(promised) = self.claims.get_mut(claim) else {
+            let Some(assumed) = self.claims.get_mut(claim) else {
                 continue;
             };
-            promised.pods.retain(|other| other != pod);
-            if promised.pods.is_empty()
+            assumed.pods.retain(|other| other != pod);
+            if assumed.pods.is_empty()
                 && let Some(volume) = self.claims.remove(claim).and_then(|p| p.volume)
             {
                 self.volumes.remove(&volume);
@@ -84,7 +89,7 @@ impl Reserved {
         reservation.changed.notify_one();
     }
 
-    pub fn claim(&self, claim: &ObjectKey) -> Option<&Promised> {
+    pub fn claim(&self, claim: &ObjectKey) -> Option<&Assumed> {
         self.claims.get(claim)
     }
 
@@ -92,25 +97,25 @@ impl Reserved {
         self.volumes.contains_key(volume)
     }
 
-    /// Tells those who wait for the claim.
+    /// Notifies those who wait for the claim.
     pub fn claim_changed(&self, claim: &ObjectKey) {
         let pods = self.claims.get(claim).into_iter().flat_map(|p| &p.pods);
         pods.filter_map(|pod| self.pods.get(pod))
             .for_each(|reservation| reservation.changed.notify_one());
     }
 
-    /// Tells those who wait for something on the node.
+    /// Notifies those who wait for something on the node.
     pub fn node_gone(&self, node: &str) {
         let on_node = self.pods.values().filter(|r| r.node == node);
         on_node.for_each(|reservation| reservation.changed.notify_one());
     }
 
-    /// What the pod was promised, for tests that act as the API.
+    /// The pod's assumed bindings, for tests that act as the API.
     #[cfg(test)]
-    pub fn of(&self, pod: &ObjectKey) -> Vec<Promise> {
+    pub fn of(&self, pod: &ObjectKey) -> Vec<AssumedBinding> {
         let claims = self.pods.get(pod).into_iter().flat_map(|r| &r.claims);
-        let promise = |claim: &ObjectKey| (claim.clone(), self.claims[claim].volume.clone());
-        claims.map(promise).collect()
+        let assume = |claim: &ObjectKey| (claim.clone(), self.claims[claim].volume.clone());
+        claims.map(assume).collect()
     }
 
     #[cfg(test)]

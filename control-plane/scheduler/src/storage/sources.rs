@@ -4,10 +4,10 @@ use std::borrow::Cow;
 
 use api_client::ObjectKey;
 use api_client::storage::{
-    NO_PROVISIONER, SELECTED_NODE, Suitable, annotation, claim_class, claim_names, is_made_for,
-    requested, suitable, volume_name,
+    MatchingVolumes, NO_PROVISIONER, SELECTED_NODE, annotation, claim_class, claim_names,
+    is_made_for, requested, suitable, volume_name,
 };
-use api_client::terms::Labels;
+use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, TopologySelectorLabelRequirement,
 };
@@ -18,7 +18,7 @@ use super::volumes::name_of;
 use crate::pod_info::PodInfo;
 
 pub const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
-const NO_ROOM: &str = "node(s) did not have enough free storage";
+const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 
 /// Where the volume of a waiting claim comes from.
 pub enum Source<'a> {
@@ -100,20 +100,17 @@ impl Storage {
             return Source::Made(node);
         }
         let key = ObjectKey::of(claim);
-        if let Some(promised) = self.reserved.claim(&key) {
-            let volume = promised
-                .volume
-                .as_deref()
-                .and_then(|name| self.volume(name));
-            return volume.map_or(Source::Made(&promised.node), Source::Kept);
+        if let Some(assumed) = self.reserved.claim(&key) {
+            let volume = assumed.volume.as_deref().and_then(|name| self.volume(name));
+            return volume.map_or(Source::Made(&assumed.node), Source::Kept);
         }
-        if let Suitable::Reserved(volume) = suitable(claim, self.volumes.kept(&key)) {
+        if let MatchingVolumes::Reserved(volume) = suitable(claim, self.volumes.kept(&key)) {
             return Source::Kept(volume);
         }
         let anywhere = self.volumes.free(claim_class(claim).unwrap_or_default());
         let anywhere = anywhere.into_iter().flat_map(|free| free.anywhere());
-        let unpromised = anywhere.filter(|volume| self.is_free(volume));
-        Source::Free(suitable(claim, unpromised).candidates().to_vec())
+        let free = anywhere.filter(|volume| self.is_free(volume));
+        Source::Free(suitable(claim, free).candidates().to_vec())
     }
 
     /// Free volumes of the claim's class that only some nodes reach, a node with these labels perhaps among them.
@@ -153,8 +150,8 @@ impl Storage {
             let size = requested(claim).value();
             let of_class = taken.iter().filter(|(class, _)| *class == name);
             let before = of_class.fold(0, |sum: i64, (_, size)| sum.saturating_add(*size));
-            if !self.pools.has_room(name, size, before, labels) {
-                return Err(NO_ROOM);
+            if !self.capacities.has_capacity(name, size, before, labels) {
+                return Err(NOT_ENOUGH_SPACE);
             }
             taken.push((name, size));
         }

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::*;
+use crate::cluster_events::ClusterEvents;
 use crate::state::{Decision, State};
-use crate::wakes::Wakes;
 
-/// A scheduler that knows what it is told here: the nodes `a` and `b`, and a class for each way to get a volume.
+/// A scheduler that knows only the objects given here: the nodes `a` and `b`, and a class for each way to get a volume.
 struct Scheduler(State);
 
 fn object<K: DeserializeOwned>(value: Value) -> Arc<K> {
@@ -102,64 +102,64 @@ impl Scheduler {
         new
     }
 
-    /// Tells the scheduler of an object, as informers do.
+    /// Hands the scheduler an object, as informers do.
     fn add(&mut self, value: Value) {
         let storage = &mut self.0.cluster.storage;
         let kind = value["kind"].clone();
-        let wakes = match kind.as_str().unwrap_or_default() {
+        let events = match kind.as_str().unwrap_or_default() {
             "PersistentVolumeClaim" => return drop(storage.claim_changed(&applied(value))),
             "PersistentVolume" => return drop(storage.volume_changed(&applied(value))),
             "StorageClass" => storage.class_changed(&applied(value)),
             "CSIDriver" => storage.driver_changed(&applied(value)),
             "CSINode" => storage.csi_node_changed(&applied(value)),
-            "CSIStorageCapacity" => storage.pool_changed(&applied(value)),
+            "CSIStorageCapacity" => storage.capacity_changed(&applied(value)),
             "VolumeAttachment" => storage.attachment_changed(&applied(value)),
             other => panic!("{other}"),
         };
         let expect = match kind == "VolumeAttachment" {
-            true => Wakes::NONE,
-            false => Wakes::STORAGE,
+            true => ClusterEvents::NONE,
+            false => ClusterEvents::STORAGE,
         };
-        assert_eq!(wakes, expect, "a new {kind}");
+        assert_eq!(events, expect, "a new {kind}");
     }
 
     /// Decides about one pod: the node, or why there is none.
-    fn place(&mut self, pod: &Arc<PodInfo>) -> String {
+    fn schedule(&mut self, pod: &Arc<PodInfo>) -> String {
         let now = Instant::now();
         self.0.queue.add(pod.clone(), now);
         match self.0.decide(now).expect("a pod waits") {
             Decision::Bind { node, .. } => node,
-            Decision::Wait(_, unplaced) => unplaced.error.to_string(),
+            Decision::Wait(_, failure) => failure.error.to_string(),
         }
     }
 }
 
-/// The answer for a pod with the claim `c`.
-fn answer(objects: impl IntoIterator<Item = Value>) -> String {
-    Scheduler::new(objects).place(&pod("p", &["c"]))
+/// The outcome for a pod with the claim `c`.
+fn outcome(objects: impl IntoIterator<Item = Value>) -> String {
+    Scheduler::new(objects).schedule(&pod("p", &["c"]))
 }
 
 fn nodes_say(reason: &str) -> String {
     format!("0/2 nodes are available: {reason}.")
 }
 
-/// What follows the reasons is not judged here.
+/// What follows the reasons is not checked here.
 #[track_caller]
-fn refuses(objects: impl IntoIterator<Item = Value>, reason: &str) {
-    let answer = answer(objects);
-    assert!(answer.starts_with(&nodes_say(reason)), "{answer}");
+fn rejects(objects: impl IntoIterator<Item = Value>, reason: &str) {
+    let outcome = outcome(objects);
+    assert!(outcome.starts_with(&nodes_say(reason)), "{outcome}");
 }
 
 #[test]
 fn a_claim_that_cannot_be_used_yet_keeps_the_pod() {
     let with = |change: Value| [claim("c", "now", change)];
-    refuses([], "persistentvolumeclaim \"c\" not found");
+    rejects([], "persistentvolumeclaim \"c\" not found");
     let unbound = "pod has unbound immediate PersistentVolumeClaims";
-    refuses(with(json!({})), unbound);
-    refuses([claim("c", "absent", json!({}))], unbound);
-    refuses([claim("c", "", json!({}))], unbound);
+    rejects(with(json!({})), unbound);
+    rejects([claim("c", "absent", json!({}))], unbound);
+    rejects([claim("c", "", json!({}))], unbound);
     let named = json!({"spec": {"volumeName": "v"}});
-    refuses(
+    rejects(
         [
             claim("c", "static", named.clone()),
             volume("v", "a", json!({})),
@@ -167,20 +167,20 @@ fn a_claim_that_cannot_be_used_yet_keeps_the_pod() {
         unbound,
     );
     let going = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-    refuses(with(going), "persistentvolumeclaim \"c\" is being deleted");
+    rejects(with(going), "persistentvolumeclaim \"c\" is being deleted");
     let lost = json!({"status": {"phase": "Lost"}, "spec": {"volumeName": "v"}});
-    refuses(
+    rejects(
         with(lost),
         "persistentvolumeclaim \"c\" bound to non-existent persistentvolume \"v\"",
     );
-    refuses([bound("c", "v")], "persistentvolume \"v\" not found");
+    rejects([bound("c", "v")], "persistentvolume \"v\" not found");
 }
 
 #[test]
 fn a_bound_claim_draws_the_pod_to_its_volume() {
-    assert_eq!(answer([bound("c", "v"), volume("v", "a", json!({}))]), "a");
-    assert_eq!(answer([bound("c", "v"), volume("v", "b", json!({}))]), "b");
-    refuses(
+    assert_eq!(outcome([bound("c", "v"), volume("v", "a", json!({}))]), "a");
+    assert_eq!(outcome([bound("c", "v"), volume("v", "b", json!({}))]), "b");
+    rejects(
         [bound("c", "v"), volume("v", "elsewhere", json!({}))],
         "2 node(s) didn't match PersistentVolume's node affinity",
     );
@@ -188,19 +188,19 @@ fn a_bound_claim_draws_the_pod_to_its_volume() {
         let labels = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zones}}, "spec": {"nodeAffinity": null}});
         [bound("c", "v"), volume("v", "", labels)]
     };
-    assert_eq!(answer(anywhere("b")), "b");
-    assert_eq!(answer(anywhere("b__d")), "b");
-    refuses(anywhere("d"), "2 node(s) had no available volume zone");
+    assert_eq!(outcome(anywhere("b")), "b");
+    assert_eq!(outcome(anywhere("b__d")), "b");
+    rejects(anywhere("d"), "2 node(s) had no available volume zone");
 }
 
 #[test]
 fn a_waiting_claim_gets_a_free_volume_where_there_is_one() {
     let waiting = || claim("c", "static", json!({}));
     let none = "2 node(s) didn't find available persistent volumes to bind";
-    refuses([waiting()], none);
-    assert_eq!(answer([waiting(), volume("v", "a", json!({}))]), "a");
-    assert_eq!(answer([waiting(), volume("v", "b", json!({}))]), "b");
-    refuses(
+    rejects([waiting()], none);
+    assert_eq!(outcome([waiting(), volume("v", "a", json!({}))]), "a");
+    assert_eq!(outcome([waiting(), volume("v", "b", json!({}))]), "b");
+    rejects(
         [
             waiting(),
             volume("v", "b", json!({"status": {"phase": "Released"}})),
@@ -208,12 +208,12 @@ fn a_waiting_claim_gets_a_free_volume_where_there_is_one() {
         none,
     );
     let of_other = json!({"spec": {"claimRef": {"namespace": "ns", "name": "other"}}});
-    refuses([waiting(), volume("v", "b", of_other)], none);
+    rejects([waiting(), volume("v", "b", of_other)], none);
     let small = json!({"spec": {"capacity": {"storage": "1Gi"}}});
-    refuses([waiting(), volume("v", "b", small)], none);
+    rejects([waiting(), volume("v", "b", small)], none);
     let kept = json!({"spec": {"claimRef": {"namespace": "ns", "name": "c"}}});
     assert_eq!(
-        answer([
+        outcome([
             waiting(),
             volume("v", "a", json!({})),
             volume("w", "b", kept)
@@ -229,7 +229,7 @@ fn two_claims_of_a_pod_need_two_volumes_on_one_node() {
         let volumes = ["u", "v", "w"].into_iter().zip(on);
         let volumes = volumes.map(|(name, node)| volume(name, node, json!({})));
         let claims = [claim("c", "static", size), claim("d", "static", json!({}))];
-        Scheduler::new(claims.into_iter().chain(volumes)).place(&pod("p", &["c", "d"]))
+        Scheduler::new(claims.into_iter().chain(volumes)).schedule(&pod("p", &["c", "d"]))
     };
     assert_eq!(all(["a", "b", "a"]), "a");
     assert_eq!(all(["a", "b", "b"]), "b");
@@ -239,66 +239,66 @@ fn two_claims_of_a_pod_need_two_volumes_on_one_node() {
 #[test]
 fn a_new_volume_is_made_where_the_class_and_the_free_space_allow_it() {
     let waiting = |change: Value| claim("c", "dynamic", change);
-    let places = |zone: &str| {
+    let in_zone = |zone: &str| {
         let mut class = class("dynamic", "csi.example", "WaitForFirstConsumer");
         let zones = json!([{"key": "topology.kubernetes.io/zone", "values": [zone]}]);
         class["allowedTopologies"] = json!([{"matchLabelExpressions": zones}]);
         class
     };
-    assert_eq!(answer([waiting(json!({})), places("b")]), "b");
+    assert_eq!(outcome([waiting(json!({})), in_zone("b")]), "b");
     let none = "2 node(s) didn't find available persistent volumes to bind";
-    refuses([waiting(json!({})), places("d")], none);
+    rejects([waiting(json!({})), in_zone("d")], none);
     let on = |node: &str| json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
-    assert_eq!(answer([waiting(on("b"))]), "b");
-    refuses([waiting(on("gone"))], none);
+    assert_eq!(outcome([waiting(on("b"))]), "b");
+    rejects([waiting(on("gone"))], none);
 }
 
 #[test]
-fn new_volumes_go_where_there_is_room_for_all_of_a_pod() {
+fn new_volumes_go_where_there_is_capacity_for_all_of_a_pod() {
     let waiting = || claim("c", "dynamic", json!({}));
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"storageCapacity": true}});
-    let pool = |name: &str, node: Value, room: Value| {
+    let pool = |name: &str, node: Value, capacity: Value| {
         let mut pool = json!({"kind": "CSIStorageCapacity", "metadata": {"name": name, "namespace": "ns"},
             "storageClassName": "dynamic", "nodeTopology": node});
-        json_patch::merge(&mut pool, &room);
+        json_patch::merge(&mut pool, &capacity);
         pool
     };
     let host = |name: &str| json!({"matchLabels": {"host": name}});
-    let check = |pools: Vec<Value>| {
+    let check = |capacities: Vec<Value>| {
         let objects = [waiting(), driver.clone()];
-        answer(objects.into_iter().chain(pools))
+        outcome(objects.into_iter().chain(capacities))
     };
     let full = nodes_say("2 node(s) did not have enough free storage");
-    let room = |size: &str| json!({"capacity": size});
+    let capacity = |size: &str| json!({"capacity": size});
     assert!(check(vec![]).starts_with(&full));
     assert_eq!(
         check(vec![
-            pool("x", host("a"), room("1Gi")),
-            pool("y", host("b"), room("5Gi"))
+            pool("x", host("a"), capacity("1Gi")),
+            pool("y", host("b"), capacity("5Gi"))
         ]),
         "b"
     );
     assert_eq!(
         check(vec![
-            pool("x", host("a"), room("5Gi")),
-            pool("y", host("b"), room("4Gi"))
+            pool("x", host("a"), capacity("5Gi")),
+            pool("y", host("b"), capacity("4Gi"))
         ]),
         "a"
     );
     let one_small = json!({"capacity": "100Gi", "maximumVolumeSize": "1Gi"});
     assert!(check(vec![pool("x", json!({}), one_small)]).starts_with(&full));
-    assert!(check(vec![pool("x", json!(null), room("100Gi"))]).starts_with(&full));
+    assert!(check(vec![pool("x", json!(null), capacity("100Gi"))]).starts_with(&full));
 
     let two = ["c", "d"].map(|name| claim(name, "dynamic", json!({})));
-    let pools = [
-        pool("x", host("a"), room("9Gi")),
-        pool("y", host("b"), room("10Gi")),
+    let capacities = [
+        pool("x", host("a"), capacity("9Gi")),
+        pool("y", host("b"), capacity("10Gi")),
     ];
-    let mut scheduler = Scheduler::new(two.into_iter().chain(pools).chain([driver.clone()]));
+    let mut scheduler = Scheduler::new(two.into_iter().chain(capacities).chain([driver.clone()]));
     assert_eq!(
-        scheduler.place(&pod("p", &["c", "d"])),
+        scheduler.schedule(&pod("p", &["c", "d"])),
         "b",
-        "room for both"
+        "capacity for both"
     );
     assert!(check(vec![pool("x", json!({}), json!({}))]).starts_with(&full));
 }
@@ -317,14 +317,14 @@ fn ephemeral_volumes_belong_to_their_pod() {
         )
     };
     let check = |objects: Vec<Value>, expect: &str| {
-        let answer = Scheduler::new(objects).place(&pod);
-        assert!(answer.starts_with(expect), "{answer}");
+        let outcome = Scheduler::new(objects).schedule(&pod);
+        assert!(outcome.starts_with(expect), "{outcome}");
     };
     let waits =
         "waiting for ephemeral volume controller to create the persistentvolumeclaim \"p-scratch\"";
     check(vec![], &nodes_say(waits));
     let foreign = "PVC ns/p-scratch was not created for pod ns/p (pod is not owner)";
     check(vec![owned("other")], &nodes_say(foreign));
-    let node = Scheduler::new([owned("p")]).place(&pod);
+    let node = Scheduler::new([owned("p")]).schedule(&pod);
     assert!(["a", "b"].contains(&node.as_str()), "{node}");
 }

@@ -14,7 +14,7 @@ use crate::changes::node_of;
 pub struct Waiters(HashMap<ObjectKey, BTreeSet<ObjectKey>>);
 
 impl Waiters {
-    /// Whether [`pod_changed`](Self::pod_changed) has something to note: most pods have no claims.
+    /// Whether [`pod_changed`](Self::pod_changed) has something to record: most pods have no claims.
     pub fn concerns(change: &Change<Pod>) -> bool {
         let pod = change.object();
         let is_news = match change {

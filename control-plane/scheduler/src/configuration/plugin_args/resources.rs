@@ -34,8 +34,8 @@ fn resources(
                 "the name of a resource, such as cpu",
             ));
         }
-        let said = spec.weight.filter(|weight| *weight != 0);
-        let weight = within(said, 1, 1..=most, &path.child("weight"), errors);
+        let cached = spec.weight.filter(|weight| *weight != 0);
+        let weight = within(cached, 1, 1..=most, &path.child("weight"), errors);
         (ResourceName::new(&spec.name), weight)
     });
     specs.collect()
@@ -48,8 +48,8 @@ struct Balanced {
 }
 
 pub fn balanced(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: Balanced = decode(value, path, errors);
-    let resources = resources(&said.resources, 1, path, errors);
+    let cached: Balanced = decode(value, path, errors);
+    let resources = resources(&cached.resources, 1, path, errors);
     args.balanced = resources.into_iter().map(|(name, _)| name).collect();
 }
 
@@ -84,10 +84,10 @@ struct Point {
 }
 
 pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
-    let said: NodeResources = decode(value, path, errors);
+    let cached: NodeResources = decode(value, path, errors);
     for (field, names) in [
-        ("ignoredResources", &said.ignored_resources),
-        ("ignoredResourceGroups", &said.ignored_resource_groups),
+        ("ignoredResources", &cached.ignored_resources),
+        ("ignoredResourceGroups", &cached.ignored_resource_groups),
     ] {
         let list = path.child(field);
         for (at, name) in names.iter().enumerate() {
@@ -98,19 +98,19 @@ pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Er
         }
     }
     let mine = &mut args.node_resources;
-    mine.ignored = said.ignored_resources;
-    mine.ignored_groups = said.ignored_resource_groups;
-    let Some(said) = said.scoring_strategy else {
+    mine.ignored = cached.ignored_resources;
+    mine.ignored_groups = cached.ignored_resource_groups;
+    let Some(cached) = cached.scoring_strategy else {
         return;
     };
     let path = path.child("scoringStrategy");
-    mine.scored = resources(&said.resources, 100, &path, errors);
+    mine.scored = resources(&cached.resources, 100, &path, errors);
     let ratio = path.child("requestedToCapacityRatio");
-    if said.kind != "RequestedToCapacityRatio" && said.requested_to_capacity_ratio.is_some() {
+    if cached.kind != "RequestedToCapacityRatio" && cached.requested_to_capacity_ratio.is_some() {
         let detail = "must be nil when type is not RequestedToCapacityRatio";
         errors.push(FieldError::forbidden(&ratio, detail));
     }
-    mine.strategy = match (said.kind.as_str(), said.requested_to_capacity_ratio) {
+    mine.strategy = match (cached.kind.as_str(), cached.requested_to_capacity_ratio) {
         ("LeastAllocated", _) => Strategy::LeastAllocated,
         ("MostAllocated", _) => Strategy::MostAllocated,
         ("RequestedToCapacityRatio", Some(line)) => {

@@ -133,8 +133,8 @@ mod tests {
                      volume: Option<PersistentVolume>,
                      expect: Result<bool, &str>| {
             let (node, key) = (node(), ObjectKey::new("ns", "c"));
-            let answer = progress(&node, claim, volume.as_ref()).is_given(&key, "v");
-            assert_eq!(answer, expect.map_err(str::to_owned));
+            let outcome = progress(&node, claim, volume.as_ref()).is_given(&key, "v");
+            assert_eq!(outcome, expect.map_err(str::to_owned));
         };
         check(Some(&bound), Some(volume("10", of_claim("n"))), Ok(true));
         check(Some(&open), Some(volume("10", of_claim("n"))), Ok(false));
@@ -163,8 +163,8 @@ mod tests {
                      volume: Option<PersistentVolume>,
                      expect: Result<bool, &str>| {
             let (node, key) = (node(), ObjectKey::new("ns", "c"));
-            let answer = progress(&node, claim.as_ref(), volume.as_ref()).is_made(&key);
-            assert_eq!(answer, expect.map_err(str::to_owned));
+            let outcome = progress(&node, claim.as_ref(), volume.as_ref()).is_made(&key);
+            assert_eq!(outcome, expect.map_err(str::to_owned));
         };
         check(Some(claim("9", json!(null), "")), None, Ok(false));
         check(Some(claim("10", selected("n"), "")), None, Ok(false));

@@ -1,27 +1,27 @@
-//! What was promised to other pods, and whom a change wakes.
+//! What was assumed for other pods, and whom a change wakes.
 
 use super::*;
-use crate::storage::changes::Helped;
+use crate::storage::changes::Requeue;
 
 #[test]
-fn what_one_pod_was_promised_no_other_gets_until_it_gives_up() {
+fn an_assumed_volume_goes_to_no_other_pod_until_it_is_unreserved() {
     let claims = ["c", "d"].map(|name| claim(name, "static", json!({})));
     let mut scheduler = Scheduler::new(claims.into_iter().chain([volume("v", "a", json!({}))]));
     let (first, second) = (pod("first", &["c"]), pod("second", &["d"]));
-    assert_eq!(scheduler.place(&first), "a");
+    assert_eq!(scheduler.schedule(&first), "a");
     let none = nodes_say("2 node(s) didn't find available persistent volumes to bind");
-    let answer = scheduler.place(&second);
-    assert!(answer.starts_with(&none), "{answer}");
+    let outcome = scheduler.schedule(&second);
+    assert!(outcome.starts_with(&none), "{outcome}");
     assert_eq!(
-        scheduler.place(&pod("sharing", &["c"])),
+        scheduler.schedule(&pod("sharing", &["c"])),
         "a",
         "the same volume"
     );
     scheduler.0.forget(&first, "a");
-    let answer = scheduler.place(&second);
-    assert!(answer.starts_with(&none), "still promised: {answer}");
+    let outcome = scheduler.schedule(&second);
+    assert!(outcome.starts_with(&none), "still assumed: {outcome}");
     scheduler.0.forget(&pod("sharing", &["c"]), "a");
-    assert_eq!(scheduler.place(&second), "a");
+    assert_eq!(scheduler.schedule(&second), "a");
     scheduler.0.forget(&second, "a");
     assert!(scheduler.0.cluster.storage.reserved.is_empty());
 }
@@ -29,9 +29,9 @@ fn what_one_pod_was_promised_no_other_gets_until_it_gives_up() {
 #[test]
 fn a_volume_that_is_being_made_holds_its_node() {
     let mut scheduler = Scheduler::new([claim("c", "dynamic", json!({}))]);
-    let node = scheduler.place(&pod("first", &["c"]));
+    let node = scheduler.schedule(&pod("first", &["c"]));
     for name in ["second", "third", "fourth"] {
-        assert_eq!(scheduler.place(&pod(name, &["c"])), node);
+        assert_eq!(scheduler.schedule(&pod(name, &["c"])), node);
     }
 }
 
@@ -45,20 +45,20 @@ fn changed<K: DeserializeOwned>(old: &Value, new: &Value) -> Change<K> {
 #[test]
 fn a_change_wakes_the_pods_that_it_may_help() {
     let mut storage = Storage::default();
-    let users = || Helped::UsersOf(ObjectKey::new("ns", "c"));
+    let users = || Requeue::UsersOf(ObjectKey::new("ns", "c"));
     let open = claim("c", "static", json!({}));
     assert_eq!(storage.claim_changed(&applied(open.clone())), users());
     let labelled = claim("c", "static", json!({"metadata": {"labels": {"a": "b"}}}));
     assert_eq!(
         storage.claim_changed(&changed(&open, &labelled)),
-        Helped::Nobody
+        Requeue::Nobody
     );
     for new in [bound("c", "v"), claim("c", "dynamic", json!({}))] {
         assert_eq!(storage.claim_changed(&changed(&open, &new)), users());
     }
     assert_eq!(
         storage.claim_changed(&Change::Deleted(object(open))),
-        Helped::Nobody
+        Requeue::Nobody
     );
 
     let free = volume("v", "a", json!({}));
@@ -69,23 +69,23 @@ fn a_change_wakes_the_pods_that_it_may_help() {
     );
     assert_eq!(
         storage.volume_changed(&applied(free.clone())),
-        Helped::Everyone
+        Requeue::Everyone
     );
     assert_eq!(storage.volume_changed(&changed(&free, &taken)), users());
     assert_eq!(
         storage.volume_changed(&Change::Deleted(object(taken))),
-        Helped::Nobody
+        Requeue::Nobody
     );
 
     let pool =
         |size: &str| json!({"metadata": {"name": "p"}, "storageClassName": "x", "capacity": size});
     assert_eq!(
-        storage.pool_changed(&changed(&pool("1Gi"), &pool("2Gi"))),
-        Wakes::STORAGE
+        storage.capacity_changed(&changed(&pool("1Gi"), &pool("2Gi"))),
+        ClusterEvents::STORAGE
     );
     assert_eq!(
-        storage.pool_changed(&changed(&pool("2Gi"), &pool("1Gi"))),
-        Wakes::NONE
+        storage.capacity_changed(&changed(&pool("2Gi"), &pool("1Gi"))),
+        ClusterEvents::NONE
     );
 }
 

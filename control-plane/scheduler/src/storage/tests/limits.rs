@@ -8,15 +8,15 @@ fn one_pod_alone_uses_a_claim_that_is_for_one_pod() {
     let mut one = bound("c", "v");
     json_patch::merge(&mut one, &alone);
     let mut scheduler = Scheduler::new([one, volume("v", "a", json!({}))]);
-    assert_eq!(scheduler.place(&pod("first", &["c"])), "a");
-    let second = scheduler.place(&pod("second", &["c"]));
+    assert_eq!(scheduler.schedule(&pod("first", &["c"])), "a");
+    let second = scheduler.schedule(&pod("second", &["c"]));
     let reason = "2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
     assert!(second.starts_with(&nodes_say(reason)), "{second}");
     scheduler
         .0
         .cluster
         .remove_pod(&ObjectKey::new("ns", "first"));
-    assert_eq!(scheduler.place(&pod("second", &["c"])), "a");
+    assert_eq!(scheduler.schedule(&pod("second", &["c"])), "a");
 }
 
 #[test]
@@ -29,10 +29,10 @@ fn a_disk_of_old_is_for_one_pod_of_a_node_unless_all_only_read() {
             disk["name"] = json!("disk");
             json!([disk])
         };
-        assert_eq!(scheduler.place(&pod_with("one", disk(&one))), "a");
-        let answer = scheduler.place(&pod_with("other", disk(&other)));
-        let refused = answer.contains("1 node(s) had no available disk");
-        assert_eq!(refused, !shares, "{one} {other}: {answer}");
+        assert_eq!(scheduler.schedule(&pod_with("one", disk(&one))), "a");
+        let outcome = scheduler.schedule(&pod_with("other", disk(&other)));
+        let rejected = outcome.contains("1 node(s) had no available disk");
+        assert_eq!(rejected, !shares, "{one} {other}: {outcome}");
     };
     let gce = |read: bool| json!({"gcePersistentDisk": {"pdName": "d", "readOnly": read}});
     check(gce(true), gce(true), true);
@@ -64,14 +64,18 @@ fn a_node_takes_no_more_volumes_than_its_driver_says() {
         scheduler.add(csi(name));
         scheduler.add(bound(name, name));
     }
-    assert_eq!(scheduler.place(&pod("one", &["u"])), "a");
-    assert_eq!(scheduler.place(&pod("same", &["u"])), "a", "counted once");
-    assert_eq!(scheduler.place(&pod("two", &["v"])), "a");
+    assert_eq!(scheduler.schedule(&pod("one", &["u"])), "a");
+    assert_eq!(
+        scheduler.schedule(&pod("same", &["u"])),
+        "a",
+        "counted once"
+    );
+    assert_eq!(scheduler.schedule(&pod("two", &["v"])), "a");
     let full = nodes_say("2 node(s) exceed max volume count");
-    let third = scheduler.place(&pod("three", &["w"]));
+    let third = scheduler.schedule(&pod("three", &["w"]));
     assert!(third.starts_with(&full), "{third}");
     scheduler.add(claim("new", "dynamic", json!({})));
-    let unmade = scheduler.place(&pod("four", &["new"]));
+    let unmade = scheduler.schedule(&pod("four", &["new"]));
     assert!(unmade.starts_with(&full), "{unmade}");
 
     // A volume stays attached for a while after its pod has gone.
@@ -79,15 +83,15 @@ fn a_node_takes_no_more_volumes_than_its_driver_says() {
         {"attacher": "csi.example", "nodeName": "a", "source": {"persistentVolumeName": "v"}}});
     scheduler.add(attachment.clone());
     scheduler.0.cluster.remove_pod(&ObjectKey::new("ns", "two"));
-    let third = scheduler.place(&pod("three", &["w"]));
+    let third = scheduler.schedule(&pod("three", &["w"]));
     assert!(third.starts_with(&full), "{third}");
-    assert_eq!(scheduler.place(&pod("again", &["v"])), "a");
+    assert_eq!(scheduler.schedule(&pod("again", &["v"])), "a");
     scheduler
         .0
         .cluster
         .remove_pod(&ObjectKey::new("ns", "again"));
     let gone = Change::Deleted(object(attachment));
-    let wakes = scheduler.0.cluster.storage.attachment_changed(&gone);
-    assert_eq!(wakes, Wakes::DETACHED);
-    assert_eq!(scheduler.place(&pod("three", &["w"])), "a");
+    let events = scheduler.0.cluster.storage.attachment_changed(&gone);
+    assert_eq!(events, ClusterEvents::DETACHED);
+    assert_eq!(scheduler.schedule(&pod("three", &["w"])), "a");
 }

@@ -1,5 +1,5 @@
 //! Random claims, volumes and pods: no volume ever gets two claims, no pod a node that does not reach its volumes, and no
-//! promise outlives its pod.
+//! assumed binding outlives its pod.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -74,7 +74,7 @@ impl World {
                 // One claim or two.
                 let claims = [CLAIMS[which % 6], CLAIMS[which / 6 % 6]];
                 let pod = pod(&format!("p{}", self.count), &claims);
-                let node = self.scheduler.place(&pod);
+                let node = self.scheduler.schedule(&pod);
                 match node.len() {
                     1 => self.chosen.push((pod, node)),
                     _ => self.scheduler.0.queue.remove(&pod.key),
@@ -101,9 +101,9 @@ impl World {
 
     /// What the scheduler, a provisioner and the binder do for a pod's claims.
     fn write(&mut self, pod: &Arc<PodInfo>, node: &str) {
-        for (promised, existing) in self.scheduler.0.cluster.storage.reserved.of(&pod.key) {
-            let mut claim = self.claims[&promised.name].clone();
-            let made = format!("made-for-{}", promised.name);
+        for (assumed, existing) in self.scheduler.0.cluster.storage.reserved.of(&pod.key) {
+            let mut claim = self.claims[&assumed.name].clone();
+            let made = format!("made-for-{}", assumed.name);
             let name = existing.unwrap_or_else(|| {
                 let volume: Arc<PersistentVolume> = object(volume(&made, node, json!({})));
                 self.volumes
@@ -168,7 +168,7 @@ impl World {
                     pod.key
                 );
             }
-            cluster.place(pod.clone(), &node);
+            cluster.add_pod(pod.clone(), &node);
             self.running.push(pod);
         }
     }
@@ -178,7 +178,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn no_volume_gets_two_claims_and_no_promise_is_left(
+    fn no_volume_gets_two_claims_and_no_assumed_binding_is_left(
         steps in proptest::collection::vec((0u8..8, 0usize..64), 1..120)
     ) {
         let mut world = World::new();

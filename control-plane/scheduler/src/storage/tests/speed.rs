@@ -10,7 +10,7 @@ const PODS: usize = 5_000;
 /// What each node has besides: objects for the scheduler.
 type PerNode = fn(&str) -> Vec<Value>;
 
-fn room(node: &str) -> Vec<Value> {
+fn capacity(node: &str) -> Vec<Value> {
     vec![json!({
         "kind": "CSIStorageCapacity", "metadata": {"name": node, "namespace": "ns"}, "storageClassName": "dynamic",
         "nodeTopology": {"matchLabels": {"host": node}}, "capacity": "100Gi",
@@ -56,9 +56,9 @@ fn measure(title: &str, class: &str, per_node: PerNode) {
 }
 
 #[test]
-#[ignore = "prints figures"]
+#[ignore = "prints timings"]
 fn decisions_about_claims_in_a_large_cluster() {
-    measure("room on each node", "dynamic", room);
+    measure("capacity on each node", "dynamic", capacity);
     measure("four disks on each node", "static", disks);
     measure("a volume on each node", "", volumes_by_node);
 }

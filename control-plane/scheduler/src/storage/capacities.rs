@@ -4,17 +4,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::ObjectKey;
-use api_client::terms::{Labels, selector_matches};
 use api_machinery::Quantity;
+use corev1_helpers::{Labels, selector_matches};
 use k8s_openapi::api::storage::v1::CSIStorageCapacity;
 
 use super::by_node::{Anchor, ByNode, anchor_of_labels};
 
-/// All that drivers have told about free space, by class.
+/// All that drivers have reported about free space, by class.
 #[derive(Debug, Default)]
-pub struct Pools(HashMap<String, ByNode<CSIStorageCapacity>>);
+pub struct StorageCapacities(HashMap<String, ByNode<CSIStorageCapacity>>);
 
-impl Pools {
+impl StorageCapacities {
     pub fn set(&mut self, old: Option<&CSIStorageCapacity>, new: &Arc<CSIStorageCapacity>) {
         if let Some(old) = old {
             self.remove(old);
@@ -35,29 +35,31 @@ impl Pools {
         }
     }
 
-    /// Whether a node with these labels reaches a pool that has room for a volume of that size, when others have taken some
+    /// Whether a node with these labels reaches a pool that has capacity for a volume of that size, when others have taken some
     /// of its bytes `before`.
-    pub fn has_room(&self, class: &str, size: i64, before: i64, labels: &Labels) -> bool {
-        let Some(pools) = self.0.get(class) else {
+    pub fn has_capacity(&self, class: &str, size: i64, before: i64, labels: &Labels) -> bool {
+        let Some(capacities) = self.0.get(class) else {
             return false;
         };
-        let mut reached = pools.anchored(labels).chain(pools.anywhere());
+        let mut reached = capacities.anchored(labels).chain(capacities.anywhere());
         reached.any(|pool| {
             largest_volume(pool).is_some_and(|largest| largest.value() >= size)
-                && (before == 0 || all_room(pool).is_none_or(|room| room.value() - before >= size))
+                && (before == 0
+                    || total_capacity(pool)
+                        .is_none_or(|capacity| capacity.value() - before >= size))
                 && selector_matches(pool.node_topology.as_ref(), labels)
         })
     }
 }
 
-/// The size of the largest volume that the pool can make, as far as the driver has told.
+/// The size of the largest volume that the pool can make, as far as the driver has reported.
 pub fn largest_volume(pool: &CSIStorageCapacity) -> Option<Quantity> {
-    let told = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
-    Quantity::parse(&told?.0).ok()
+    let reported = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
+    Quantity::parse(&reported?.0).ok()
 }
 
-/// The bytes that the pool has for all new volumes together, as far as the driver has told.
-fn all_room(pool: &CSIStorageCapacity) -> Option<Quantity> {
+/// The bytes that the pool has for all new volumes together, as far as the driver has reported.
+fn total_capacity(pool: &CSIStorageCapacity) -> Option<Quantity> {
     Quantity::parse(&pool.capacity.as_ref()?.0).ok()
 }
 

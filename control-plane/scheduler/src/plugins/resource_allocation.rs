@@ -1,4 +1,6 @@
 //! NodeResourcesFit's score: how much of a node would be in use with the pod. Emptier nodes are liked more, or fuller ones.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/noderesources/resource_allocation.go`.
 
 use crate::args::Strategy;
 use crate::framework::{Cycle, MAX_SCORE, NodeScore};
@@ -10,7 +12,7 @@ use crate::resources::ResourceName;
 fn share(pod: &PodInfo, node: &NodeInfo, name: &ResourceName) -> Option<(i64, i64)> {
     let all = node.allocatable.get(name);
     let (wanted, used) = match name {
-        ResourceName::Cpu | ResourceName::Memory => (&pod.scored_requests, &node.scored),
+        ResourceName::Cpu | ResourceName::Memory => (&pod.non_zero_requests, &node.scored),
         _ => (&pod.requests, &node.requested),
     };
     let wanted = wanted.get(name);

@@ -1,10 +1,12 @@
-//! Sorts of events that may make a pod schedulable that was not.
+//! Cluster events that may make a pod schedulable. A set of them is a plugin's queueing hints.
+//!
+//! Upstream: `pkg/scheduler/framework/events.go`.
 
-/// A set of sorts of events.
+/// A set of kinds of cluster events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Wakes(u16);
+pub struct ClusterEvents(u16);
 
-impl Wakes {
+impl ClusterEvents {
     pub const NONE: Self = Self(0);
     /// A node appeared.
     pub const NODE_ADDED: Self = Self(1);
@@ -15,9 +17,9 @@ impl Wakes {
     /// Any of these.
     pub const NODE: Self = Self(0b1111);
     /// A pod left a node, or takes less of it.
-    pub const POD_GONE: Self = Self(1 << 4);
+    pub const POD_DELETED: Self = Self(1 << 4);
     /// A pod came to a node.
-    pub const POD_PLACED: Self = Self(1 << 5);
+    pub const POD_ASSIGNED: Self = Self(1 << 5);
     /// The labels of a pod on a node changed.
     pub const POD_LABELS: Self = Self(1 << 6);
     /// A claim, volume, storage class, or what a node or driver can do with volumes, changed.

@@ -3,7 +3,7 @@
 use api_client::storage::{
     claim_class, is_bound, is_reachable, requested, suitable, volume_name, waits_for_consumer,
 };
-use api_client::terms::Labels;
+use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -22,7 +22,7 @@ const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 pub type Found<'a> = (&'a PersistentVolumeClaim, Option<&'a PersistentVolume>);
 
 /// The pod's claims, looked up once for all nodes.
-pub struct Needs<'a> {
+pub struct PodVolumeClaims<'a> {
     storage: &'a Storage,
     /// The volumes that it has; none for one that does not exist.
     bound: Vec<Option<&'a PersistentVolume>>,
@@ -36,7 +36,7 @@ struct Waiting<'a> {
     source: Source<'a>,
 }
 
-impl<'a> Needs<'a> {
+impl<'a> PodVolumeClaims<'a> {
     /// None where the pod has no claims.
     ///
     /// # Errors

@@ -1,14 +1,15 @@
-//! What plugins ask about the whole cluster. Each answer is worked out once, and then kept current with every change, so
+//! What plugins ask about the whole cluster. Each index is computed once, and then kept current with every change, so
 //! that no decision has to look at all pods.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::affinity::{Scope, Term, Wish};
+use corev1_helpers::Labels;
+
+use crate::affinity::{Scope, Term, WeightedTerm};
 use crate::pod_info::PodInfo;
 use crate::selections::{Counts, Selections, Selects};
 use crate::selector::Selector;
-use crate::terms::Labels;
 use crate::topology::{NodeId, Topology};
 
 /// Labels whose domains are remembered.
@@ -22,7 +23,7 @@ pub struct Group {
     /// All of them must hold; at least one.
     pub terms: Vec<(Scope, Selector)>,
     /// Whether pods that are being deleted count.
-    pub with_ending: bool,
+    pub with_terminating: bool,
 }
 
 impl Group {
@@ -30,7 +31,7 @@ impl Group {
         let holds = |(scope, selector): &(Scope, Selector)| {
             scope.contains(&pod.key.namespace) && selector.matches(pod.labels())
         };
-        (self.with_ending || !pod.is_ending()) && self.terms.iter().all(holds)
+        (self.with_terminating || !pod.is_terminating()) && self.terms.iter().all(holds)
     }
 }
 
@@ -42,16 +43,16 @@ impl Selects for Group {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Views {
+pub struct Indexes {
     pub topologies: HashMap<String, Arc<Topology>>,
     pub groups: Selections<Group>,
     /// Required anti-affinity of the pods on nodes.
-    pub apart: Selections<Term>,
-    /// What else pods on nodes wish.
-    pub wishes: Selections<Wish>,
+    pub anti_affinity: Selections<Term>,
+    /// The other affinity terms of the pods on nodes.
+    pub weighted_terms: Selections<WeightedTerm>,
 }
 
-impl Views {
+impl Indexes {
     /// The node has these labels now, or is gone.
     pub fn set_labels(&mut self, node: NodeId, labels: Option<&Labels>) {
         for (key, topology) in &mut self.topologies {
@@ -59,7 +60,7 @@ impl Views {
             let topology = Arc::make_mut(topology);
             topology.set(node, value.map(String::as_str));
         }
-        // These are worked out anew when they are asked for.
+        // These are computed again when they are asked for.
         self.topologies
             .retain(|_, topology| !topology.is_outdated());
     }
@@ -82,11 +83,11 @@ impl Views {
     pub fn count(&mut self, pod: &PodInfo, node: NodeId, by: i64) {
         self.groups
             .add_selected(pod.labels(), node, by, |group| group.contains(pod));
-        for term in &pod.apart {
-            self.apart.add(term, node, by);
+        for term in &pod.anti_affinity {
+            self.anti_affinity.add(term, node, by);
         }
-        for wish in &pod.wishes {
-            self.wishes.add(wish, node, by);
+        for weighted in &pod.weighted_terms {
+            self.weighted_terms.add(weighted, node, by);
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Pods that no node took: they go back into the queue, and their users learn why.
+//!
+//! Upstream: `pkg/scheduler/schedule_one.go`.
 
 use std::sync::Arc;
 
@@ -7,54 +9,54 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::decision::Unplaced;
+use crate::cluster_events::ClusterEvents;
+use crate::decision::Failure;
 use crate::pod_info::PodInfo;
 use crate::scheduler::Shared;
-use crate::wakes::Wakes;
 
 /// Events may not say more than this (in bytes).
 const EVENT_LIMIT: usize = 1024;
 
 impl Shared {
-    pub async fn not_placed(
+    pub async fn handle_failure(
         self: Arc<Self>,
         pod: Arc<PodInfo>,
-        unplaced: Box<Unplaced>,
+        failure: Box<Failure>,
         permit: OwnedSemaphorePermit,
     ) {
-        let Unplaced {
+        let Failure {
             error,
             nominated,
             task,
-        } = *unplaced;
+        } = *failure;
         if !self.still_waits(&pod) {
             return;
         }
         let message = error.to_string();
-        tracing::debug!(pod = %pod.key, refused_by = ?error.refused_by, "{message}");
-        self.tell(&pod, "Unschedulable", message, nominated.as_deref())
+        tracing::debug!(pod = %pod.key, unschedulable_plugins = ?error.unschedulable_plugins, "pod is unschedulable: {message}");
+        self.record_failure(&pod, "Unschedulable", message, nominated.as_deref())
             .await;
         drop(permit);
         let Some(task) = task else {
             return;
         };
-        let run = task(self.effects_for(&pod).clone());
-        if let Some(Err(message)) = self.term.run_until_cancelled(run).await {
-            tracing::warn!(pod = %pod.key, "no room was made: {message}");
-            // Nothing will tell of a pod that has gone: those that wait for one try again.
-            self.change(|_| Wakes::POD_GONE);
+        let run = task(self.handle_for(&pod).clone());
+        if let Some(Err(error)) = self.term.run_until_cancelled(run).await {
+            tracing::warn!(pod = %pod.key, "preemption failed: {error}");
+            // No deletion event will come: those that wait for one try again.
+            self.change(|_| ClusterEvents::POD_DELETED);
         }
     }
 
     /// An event, and the pod's condition. A node's name nominates it, an empty one ends a nomination.
-    pub async fn tell(
+    pub async fn record_failure(
         &self,
         pod: &PodInfo,
         reason: &str,
         message: String,
         nominated: Option<&str>,
     ) {
-        self.effects_for(pod).recorder.record(
+        self.handle_for(pod).recorder.record(
             &pod.pod,
             EventType::Warning,
             "FailedScheduling",
@@ -65,12 +67,12 @@ impl Shared {
         };
         let patch = Patch::Strategic(json!({"status": status}));
         let (namespace, name) = (pod.key.namespace(), &pod.key.name);
-        let client = &self.effects.client;
-        let answer = client.patch::<Pod>(namespace, name, "status", &patch).await;
-        if let Err(status) = answer
+        let client = &self.handle.client;
+        let response = client.patch::<Pod>(namespace, name, "status", &patch).await;
+        if let Err(status) = response
             && !status.is_not_found()
         {
-            tracing::debug!(pod = %pod.key, %status, "condition not written");
+            tracing::debug!(pod = %pod.key, %status, "failed to update the pod's PodScheduled condition");
         }
     }
 }
@@ -102,8 +104,8 @@ fn status_patch(
             && c.reason.as_deref() == Some(reason)
             && c.message.as_deref() == Some(message)
     });
-    let promised = status.and_then(|s| s.nominated_node_name.as_deref());
-    let nominated = nominated.filter(|node| *node != promised.unwrap_or_default());
+    let current = status.and_then(|s| s.nominated_node_name.as_deref());
+    let nominated = nominated.filter(|node| *node != current.unwrap_or_default());
     let mut patch = json!({});
     if !known {
         let since = before.filter(|c| c.status == "False");

@@ -1,6 +1,6 @@
 //! Writes what was found for a pod's claims, and waits until binder and provisioners have done their part.
 //!
-//! Nobody is asked again and again: the scheduler's picture of the cluster tells when something about the claims, the node
+//! Nothing is polled: the scheduler's cache signals when something about the claims, the node
 //! or the pod has changed.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::progress::{Progress, version};
-use crate::framework::Effects;
+use crate::framework::Handle;
 use crate::pod_info::PodInfo;
 
 /// The claims of a pod that get their volumes now.
@@ -24,12 +24,12 @@ pub struct Binding {
     pub node: String,
     /// Each claim with the volume that was found; none if one is to be made.
     pub found: Vec<(PersistentVolumeClaim, Option<PersistentVolume>)>,
-    /// Tells when it is worth looking again.
+    /// Signals when it is worth looking again.
     pub changed: Arc<Notify>,
 }
 
 /// The API as the informers show it.
-struct Seen {
+struct Listers {
     pods: Informer<Pod>,
     nodes: Informer<Node>,
     claims: Informer<PersistentVolumeClaim>,
@@ -37,11 +37,11 @@ struct Seen {
 }
 
 impl Binding {
-    pub async fn run(self, effects: Effects) -> Result<(), String> {
+    pub async fn run(self, handle: Handle) -> Result<(), String> {
         let node = Some(self.node.as_str());
-        let (bound, ()) = join!(self.bind(&effects), self.announce(node, &effects.client));
+        let (bound, ()) = join!(self.bind(&handle), self.announce(node, &handle.client));
         if bound.is_err() {
-            self.announce(None, &effects.client).await;
+            self.announce(None, &handle.client).await;
         }
         bound
     }
@@ -53,33 +53,33 @@ impl Binding {
             "status": {"nominatedNodeName": node},
         }));
         let pod = &self.pod.key;
-        let answer = client.patch::<Pod>(pod.namespace(), &pod.name, "status", &patch);
-        if let Err(status) = answer.await {
-            tracing::debug!(%pod, %status, "nominated node not written");
+        let outcome = client.patch::<Pod>(pod.namespace(), &pod.name, "status", &patch);
+        if let Err(status) = outcome.await {
+            tracing::debug!(%pod, %status, "failed to set the pod's nominated node");
         }
     }
 
-    async fn bind(&self, effects: &Effects) -> Result<(), String> {
-        let patience = effects.args.volume_binding.bind_timeout;
-        let written = self.write(&effects.client).await?;
-        let seen = Seen {
-            pods: effects.informers.get(),
-            nodes: effects.informers.get(),
-            claims: effects.informers.get(),
-            volumes: effects.informers.get(),
+    async fn bind(&self, handle: &Handle) -> Result<(), String> {
+        let bind_timeout = handle.args.volume_binding.bind_timeout;
+        let written = self.write(&handle.client).await?;
+        let listers = Listers {
+            pods: handle.informers.get(),
+            nodes: handle.informers.get(),
+            claims: handle.informers.get(),
+            volumes: handle.informers.get(),
         };
         let bound = async {
-            while !self.is_done(&written, &seen)? {
+            while !self.is_done(&written, &listers)? {
                 self.changed.notified().await;
             }
             Ok::<(), String>(())
         };
         let late = |_| Err("context deadline exceeded".to_owned());
-        let outcome = timeout(patience, bound).await.unwrap_or_else(late);
+        let outcome = timeout(bind_timeout, bound).await.unwrap_or_else(late);
         outcome.map_err(|why| format!("binding volumes: {why}"))
     }
 
-    /// Answers the version of each object that was written: older ones say nothing about the outcome.
+    /// Returns the version of each object that was written: older ones say nothing about the outcome.
     async fn write(&self, client: &Client) -> Result<Vec<u64>, String> {
         let mut versions = Vec::with_capacity(self.found.len());
         for (claim, volume) in &self.found {
@@ -133,13 +133,13 @@ impl Binding {
     }
 
     /// Whether all claims have their volumes. An error ends the wait.
-    fn is_done(&self, written: &[u64], seen: &Seen) -> Result<bool, String> {
-        let node = seen.nodes.get(&ObjectKey::new("", &self.node));
+    fn is_done(&self, written: &[u64], listers: &Listers) -> Result<bool, String> {
+        let node = listers.nodes.get(&ObjectKey::new("", &self.node));
         let node = node.ok_or_else(|| {
             let name = &self.node;
             format!("failed to get node {name:?}: node {name:?} not found")
         })?;
-        let pod = seen.pods.get(&self.pod.key);
+        let pod = listers.pods.get(&self.pod.key);
         if pod.is_none_or(|pod| pod.metadata.uid.as_deref() != Some(&self.pod.uid)) {
             let name = &self.pod.key.name;
             return Err(format!(
@@ -148,10 +148,10 @@ impl Binding {
         }
         for ((claim, volume), written) in self.found.iter().zip(written) {
             let key = ObjectKey::of(claim);
-            let claim = seen.claims.get(&key);
+            let claim = listers.claims.get(&key);
             let given = volume.as_ref().and_then(|v| v.metadata.name.as_deref());
             let name = given.or_else(|| volume_name(claim.as_deref()?));
-            let volume = name.and_then(|name| seen.volumes.get(&ObjectKey::new("", name)));
+            let volume = name.and_then(|name| listers.volumes.get(&ObjectKey::new("", name)));
             let progress = Progress {
                 claim: claim.as_deref(),
                 volume: volume.as_deref(),

@@ -1,0 +1,103 @@
+//! In-memory fakes of this crate's traits, for the tests of the crates that use them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use api_machinery::Status;
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt;
+use parking_lot::{Mutex, RwLock};
+use serde_json::Value;
+
+use crate::{Backend, Call, ObjectReader, WatchStream};
+
+type Key = (String, String, String, String);
+
+/// An [`ObjectReader`] over a map.
+#[derive(Default)]
+pub struct Objects {
+    by_key: RwLock<BTreeMap<Key, Arc<Value>>>,
+    changes: Arc<AtomicU64>,
+}
+
+fn key(group: &str, plural: &str, namespace: &str, name: &str) -> Key {
+    (group.into(), plural.into(), namespace.into(), name.into())
+}
+
+impl Objects {
+    pub fn put(&self, group: &str, plural: &str, object: Value) {
+        let meta = |field: &str| {
+            object["metadata"][field]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let key = key(group, plural, &meta("namespace"), &meta("name"));
+        self.by_key.write().insert(key, Arc::new(object));
+        self.changes.fetch_add(1, Ordering::Release);
+    }
+
+    pub fn remove(&self, group: &str, plural: &str, namespace: &str, name: &str) {
+        let key = key(group, plural, namespace, name);
+        self.by_key.write().remove(&key);
+        self.changes.fetch_add(1, Ordering::Release);
+    }
+}
+
+#[async_trait]
+impl ObjectReader for Objects {
+    fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
+        self.by_key
+            .read()
+            .get(&key(group, plural, namespace, name))
+            .cloned()
+    }
+
+    fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let objects = self.by_key.read();
+        let wanted = objects.iter().filter(|((g, p, n, _), _)| {
+            g == group && p == plural && namespace.is_none_or(|wanted| wanted == n)
+        });
+        wanted.map(|(_, object)| object.clone()).collect()
+    }
+
+    fn changes(&self, _: &str, _: &str) -> Arc<AtomicU64> {
+        self.changes.clone()
+    }
+
+    async fn get_latest(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Value>>, Status> {
+        Ok(self.get(group, plural, namespace, name))
+    }
+}
+
+/// A [`Backend`] that takes every write and remembers it: path and body.
+#[derive(Default)]
+pub struct Calls(Mutex<Vec<(String, Value)>>);
+
+impl Calls {
+    /// What was written since the last time.
+    pub fn take(&self) -> Vec<(String, Value)> {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+#[async_trait]
+impl Backend for Calls {
+    async fn call(&self, call: Call) -> Result<Bytes, Status> {
+        let body = serde_json::from_slice(&call.body).expect("JSON");
+        self.0.lock().push((call.path, body));
+        Ok(call.body)
+    }
+
+    fn watch(&self, _: &str, _: &str) -> Result<WatchStream, Status> {
+        Ok(futures::stream::pending().boxed())
+    }
+}

@@ -1,0 +1,65 @@
+//! How other kinds than nodes and pods come into the scheduler's cache.
+//!
+//! Upstream: `pkg/scheduler/eventhandlers.go`.
+
+use std::sync::Arc;
+
+use api_client::{Change, Kind};
+use futures::future::BoxFuture;
+
+use crate::cache::Cluster;
+use crate::cluster_events::ClusterEvents;
+use crate::scheduler::Shared;
+use crate::{namespaces, preemption, storage, workloads};
+
+/// What is watched. Nothing is scheduled before all of it has synced.
+static WATCHED: &[fn(&mut EventHandlers)] = &[
+    namespaces::watch,
+    workloads::watch,
+    storage::watch,
+    preemption::watch,
+];
+
+/// Hands changes into the cluster.
+pub struct EventHandlers {
+    shared: Arc<Shared>,
+    synced: Vec<BoxFuture<'static, ()>>,
+}
+
+impl EventHandlers {
+    /// Starts all watches; the future completes when they have synced.
+    pub fn start(shared: Arc<Shared>) -> impl Future<Output = ()> {
+        let mut handlers = Self {
+            shared,
+            synced: Vec::new(),
+        };
+        WATCHED.iter().for_each(|watch| watch(&mut handlers));
+        async { drop(futures::future::join_all(handlers.synced).await) }
+    }
+
+    /// `apply` is called under the cluster's lock for each object that is there and for each change. It returns which
+    /// waiting pods the change may help.
+    pub fn watch<K: Kind>(
+        &mut self,
+        apply: impl Fn(&mut Cluster, &Change<K>) -> ClusterEvents + Send + Sync + 'static,
+    ) {
+        self.watch_filtered(|_| true, apply);
+    }
+
+    /// Leaves out the changes that do not matter, without taking the lock.
+    pub fn watch_filtered<K: Kind>(
+        &mut self,
+        matters: fn(&Change<K>) -> bool,
+        apply: impl Fn(&mut Cluster, &Change<K>) -> ClusterEvents + Send + Sync + 'static,
+    ) {
+        let informer = self.shared.handle.informers.get::<K>();
+        let shared = self.shared.clone();
+        informer.on_change(move |change| {
+            if matters(change) {
+                shared.change(|state| apply(&mut state.cluster, change));
+            }
+        });
+        self.synced
+            .push(Box::pin(async move { informer.wait_synced().await }));
+    }
+}
