@@ -1,0 +1,143 @@
+//! What a client asked of an operation beside the object: `CreateOptions`, `UpdateOptions`, `DeleteOptions`.
+//!
+//! Few writes are looked at by somebody who reads them: the document is made when it is asked for.
+
+use serde_json::{Value, json};
+
+const API_VERSION: &str = "meta.k8s.io/v1";
+
+/// The options of one operation.
+#[derive(Clone, Debug, Default)]
+pub enum OperationOptions {
+    /// Streams have none.
+    #[default]
+    None,
+    Write(WriteOptions),
+    Delete(Box<DeleteOptions>),
+}
+
+/// What a delete was asked to do: the body, or the query where there is none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeleteOptions {
+    pub grace_period_seconds: Option<i64>,
+    pub uid: Option<String>,
+    pub resource_version: Option<String>,
+    pub orphan_dependents: Option<bool>,
+    pub propagation_policy: Option<String>,
+    pub dry_run: bool,
+}
+
+/// The options of a create or an update. A patch is either.
+#[derive(Clone, Debug)]
+pub struct WriteOptions {
+    kind: &'static str,
+    dry_run: bool,
+    field_manager: String,
+    field_validation: String,
+}
+
+impl OperationOptions {
+    pub fn create(field_manager: &str, field_validation: &str, dry_run: bool) -> Self {
+        Self::write("CreateOptions", field_manager, field_validation, dry_run)
+    }
+
+    pub fn update(field_manager: &str, field_validation: &str, dry_run: bool) -> Self {
+        Self::write("UpdateOptions", field_manager, field_validation, dry_run)
+    }
+
+    fn write(
+        kind: &'static str,
+        field_manager: &str,
+        field_validation: &str,
+        dry_run: bool,
+    ) -> Self {
+        Self::Write(WriteOptions {
+            kind,
+            dry_run,
+            field_manager: field_manager.to_owned(),
+            field_validation: field_validation.to_owned(),
+        })
+    }
+
+    /// The document, as admission reviews carry it; null for none.
+    pub fn to_json(&self) -> Value {
+        match self {
+            Self::None => Value::Null,
+            Self::Write(options) => options.to_json(),
+            Self::Delete(options) => delete(options),
+        }
+    }
+}
+
+impl WriteOptions {
+    fn to_json(&self) -> Value {
+        let mut value = json!({"kind": self.kind, "apiVersion": API_VERSION});
+        if self.dry_run {
+            value["dryRun"] = json!(["All"]);
+        }
+        let texts = [
+            ("fieldManager", &self.field_manager),
+            ("fieldValidation", &self.field_validation),
+        ];
+        for (field, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
+            value[field] = json!(text);
+        }
+        value
+    }
+}
+
+fn delete(options: &DeleteOptions) -> Value {
+    let mut value = json!({"kind": "DeleteOptions", "apiVersion": API_VERSION});
+    if let Some(seconds) = options.grace_period_seconds {
+        value["gracePeriodSeconds"] = json!(seconds);
+    }
+    let preconditions = [
+        ("uid", &options.uid),
+        ("resourceVersion", &options.resource_version),
+    ];
+    for (field, text) in preconditions {
+        if let Some(text) = text {
+            value["preconditions"][field] = json!(text);
+        }
+    }
+    if let Some(orphan) = options.orphan_dependents {
+        value["orphanDependents"] = json!(orphan);
+    }
+    if let Some(policy) = &options.propagation_policy {
+        value["propagationPolicy"] = json!(policy);
+    }
+    if options.dry_run {
+        value["dryRun"] = json!(["All"]);
+    }
+    value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_upstreams_documents() {
+        assert_eq!(
+            OperationOptions::create("kubectl", "Strict", true).to_json(),
+            json!({
+                "kind": "CreateOptions", "apiVersion": "meta.k8s.io/v1", "dryRun": ["All"],
+                "fieldManager": "kubectl", "fieldValidation": "Strict",
+            })
+        );
+        let options = DeleteOptions {
+            grace_period_seconds: Some(0),
+            uid: Some("u".into()),
+            propagation_policy: Some("Orphan".into()),
+            ..DeleteOptions::default()
+        };
+        assert_eq!(
+            OperationOptions::Delete(options.into()).to_json(),
+            json!({
+                "kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1", "gracePeriodSeconds": 0,
+                "preconditions": {"uid": "u"}, "propagationPolicy": "Orphan",
+            })
+        );
+        assert_eq!(OperationOptions::None.to_json(), Value::Null);
+    }
+}

@@ -1,0 +1,127 @@
+//! Reinvocation: a mutating webhook or policy may be called once more if the object was changed after its call.
+//!
+//! Webhooks and policies say whether they want that (`reinvocationPolicy`); all other plugins run again in any case. Pure.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/reinvocation.go`.
+
+use std::collections::{BTreeMap, HashSet};
+
+use serde_json::Value;
+
+/// The reinvocation state of one write.
+#[derive(Debug, Default)]
+pub struct ReinvocationContext {
+    is_reinvocation: bool,
+    wanted: bool,
+    plugins: BTreeMap<&'static str, Calls>,
+}
+
+/// Those that one plugin calls and that want to be asked again.
+#[derive(Debug, Default)]
+struct Calls {
+    /// Called since the object was last changed by one of them.
+    called: HashSet<String>,
+    /// To be called in the second round.
+    again: HashSet<String>,
+    /// The object as the plugin left it.
+    output: Option<Value>,
+}
+
+impl Calls {
+    fn changed(&mut self) {
+        self.again.extend(self.called.drain());
+    }
+}
+
+impl ReinvocationContext {
+    pub fn is_reinvocation(&self) -> bool {
+        self.is_reinvocation
+    }
+
+    /// Begins the second round, if one is wanted. There is no third.
+    pub fn begin_reinvocation(&mut self) -> bool {
+        let begins = self.wanted && !self.is_reinvocation;
+        self.is_reinvocation |= begins;
+        begins
+    }
+
+    /// A plugin begins with its calls: what others changed since its last one counts as a change.
+    pub fn enter(&mut self, plugin: &'static str, object: Option<&Value>) {
+        let calls = self.plugins.entry(plugin).or_default();
+        if self.is_reinvocation && !calls.called.is_empty() && calls.output.as_ref() != object {
+            calls.changed();
+        }
+    }
+
+    /// Whether the webhook or policy `id` is to be called in this round.
+    pub fn wants(&self, plugin: &'static str, id: &str) -> bool {
+        let again = || {
+            self.plugins
+                .get(plugin)
+                .is_some_and(|c| c.again.contains(id))
+        };
+        !self.is_reinvocation || again()
+    }
+
+    /// One that was called changed the object.
+    pub fn changed(&mut self, plugin: &'static str) {
+        self.wanted = true;
+        self.plugins.entry(plugin).or_default().changed();
+    }
+
+    /// One that wants to be asked again was called; call it after [`ReinvocationContext::changed`].
+    pub fn called(&mut self, plugin: &'static str, id: &str) {
+        let calls = self.plugins.entry(plugin).or_default();
+        calls.called.insert(id.to_owned());
+    }
+
+    /// A plugin has made all its calls.
+    pub fn leave(&mut self, plugin: &'static str, object: Option<&Value>) {
+        let calls = self.plugins.entry(plugin).or_default();
+        if !self.is_reinvocation && !calls.called.is_empty() {
+            calls.output = object.cloned();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const PLUGIN: &str = "webhooks";
+
+    /// Runs a first round in which webhooks `a` and `b` want to be asked again and some change the object; checks who is
+    /// called in the second round.
+    fn check(changes: &[&str], between: Value, expect: &[&str]) {
+        let mut reinvocation = ReinvocationContext::default();
+        let object = json!(1);
+        reinvocation.enter(PLUGIN, Some(&object));
+        for id in ["a", "b"] {
+            assert!(reinvocation.wants(PLUGIN, id));
+            if changes.contains(&id) {
+                reinvocation.changed(PLUGIN);
+            }
+            reinvocation.called(PLUGIN, id);
+        }
+        reinvocation.leave(PLUGIN, Some(&object));
+        assert_eq!(reinvocation.begin_reinvocation(), !changes.is_empty());
+        reinvocation.enter(PLUGIN, Some(&between));
+        let again = ["a", "b", "c"].into_iter();
+        let again: Vec<_> = again.filter(|id| reinvocation.wants(PLUGIN, id)).collect();
+        assert_eq!(again, expect, "{changes:?}");
+        assert!(
+            !reinvocation.begin_reinvocation(),
+            "there is no third round"
+        );
+    }
+
+    #[test]
+    fn who_saw_an_older_object_is_asked_again() {
+        check(&["b"], json!(1), &["a"]);
+        check(&["a"], json!(1), &[]);
+        check(&["a", "b"], json!(1), &["a"]);
+        check(&["a"], json!(2), &["a", "b"]);
+    }
+}

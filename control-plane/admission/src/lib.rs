@@ -1,0 +1,25 @@
+//! admission: the stage of every write between decoding and storing: the plugin interface, the built-in plugins,
+//! webhooks and policies.
+//!
+//! It reads the watch caches through `api_client::ObjectReader`, and knows neither HTTP serving nor the store.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission`.
+
+mod interfaces;
+mod metrics;
+mod plugins;
+mod recorder;
+#[cfg(test)]
+mod testing;
+mod webhook;
+
+pub use interfaces::{
+    Admission, Attributes, CommitPlan, CompanionWrite, DeleteOptions, GroupVersionKind,
+    ObjectInterfaces, Operation, OperationOptions, ResourceMapping,
+};
+pub use metrics::AdmissionMetrics;
+#[doc(hidden)]
+pub use plugins::resource_quota;
+pub use plugins::{AdmissionContext, DefaultTolerations, admission_plugins, run_quota_controller};
+pub use recorder::{AuditLevel, RequestRecorder};
+pub use webhook::{WebhookServer, WebhookServers};

@@ -1,0 +1,361 @@
+//! LimitRanger: a namespace's LimitRanges give containers what they do not ask for, and refuse what is out of bounds.
+//!
+//! Ranges and containers multiply, so both what is added to a pod and the violations reported for it have a limit.
+//!
+//! Upstream: `plugin/pkg/admission/limitranger`.
+
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::{ObjectExt, Quantity, Status};
+use async_trait::async_trait;
+use component_helpers::resource::{Field, Options, ResourceList, pod_total, quantities};
+use serde_json::{Value, json};
+
+use super::{aggregate, forbid};
+use crate::interfaces::{Admission, Attributes, Operation};
+
+const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+/// Bytes of names and amounts that the ranges may add to one pod; a pod that holds more could not be stored.
+const MAX_ADDED_BYTES: usize = 1024 * 1024;
+/// Violations that are reported for one object.
+const MAX_VIOLATIONS: usize = 500;
+/// Amounts above this are compared in whole units.
+const MAX_MILLI_VALUE: i64 = i64::MAX / 1000;
+
+pub(super) struct LimitRanger {
+    pub(super) reader: Arc<dyn ObjectReader>,
+}
+
+#[async_trait]
+impl Admission for LimitRanger {
+    fn name(&self) -> &'static str {
+        "LimitRanger"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        match attributes.operation {
+            Operation::Create => {
+                attributes.is("", "pods") || attributes.is("", "persistentvolumeclaims")
+            }
+            Operation::Update => {
+                attributes.is("", "pods/resize") || attributes.is("", "persistentvolumeclaims")
+            }
+            _ => false,
+        }
+    }
+
+    async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        if attributes.resource == "pods" {
+            let ranges = self
+                .reader
+                .list("", "limitranges", Some(&attributes.namespace));
+            let mut budget = MAX_ADDED_BYTES;
+            let set = attributes.object.as_mut().map_or(Ok(()), |pod| {
+                let mut ranges = ranges.iter();
+                ranges.try_for_each(|range| set_defaults(pod, range, &mut budget))
+            });
+            return set.map_err(|reason| forbid(attributes, reason));
+        }
+        Ok(())
+    }
+
+    async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
+        let Some(object) = &attributes.object else {
+            return Ok(());
+        };
+        if attributes
+            .old
+            .as_ref()
+            .is_some_and(|old| !old["metadata"]["deletionTimestamp"].is_null())
+        {
+            return Ok(());
+        }
+        for range in self
+            .reader
+            .list("", "limitranges", Some(&attributes.namespace))
+        {
+            let mut errors = Vec::new();
+            for limit in range.list(&["spec", "limits"]) {
+                match attributes.resource.as_str() {
+                    "pods" => check_pod(limit, object, &mut errors),
+                    _ => errors.extend(check_claim(limit, object)),
+                }
+            }
+            if let Some(reason) = aggregate(errors) {
+                return Err(forbid(attributes, reason));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `default` and `defaultRequest` of the range's container limits; what is not given follows from `max` and `min`.
+fn defaults(
+    range: &Value,
+) -> (
+    serde_json::Map<String, Value>,
+    serde_json::Map<String, Value>,
+) {
+    let (mut limits, mut requests) = (serde_json::Map::new(), serde_json::Map::new());
+    for item in range
+        .list(&["spec", "limits"])
+        .iter()
+        .filter(|l| l.text(&["type"]) == "Container")
+    {
+        let of = |field: &str| item.map(&[field]).cloned().unwrap_or_default();
+        let mut default = of("default");
+        for (resource, amount) in of("max") {
+            default.entry(resource).or_insert(amount);
+        }
+        let mut request = of("defaultRequest");
+        for (resource, amount) in default.clone().into_iter().chain(of("min")) {
+            request.entry(resource).or_insert(amount);
+        }
+        limits.extend(default);
+        requests.extend(request);
+    }
+    (limits, requests)
+}
+
+/// `budget` is what may still be added.
+fn set_defaults(pod: &mut Value, range: &Value, budget: &mut usize) -> Result<(), String> {
+    let (limits, requests) = defaults(range);
+    let mut said = Vec::new();
+    for (field, what) in [
+        ("containers", "container"),
+        ("initContainers", "init container"),
+    ] {
+        for container in pod["spec"]
+            .get_mut(field)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let name = container.text(&["name"]).to_owned();
+            for (kind, list, word) in [
+                ("requests", &requests, "request"),
+                ("limits", &limits, "limit"),
+            ] {
+                let mut set = Vec::new();
+                for (resource, amount) in list {
+                    if container.field(&["resources", kind, resource]).is_none() {
+                        let added = resource.len() + amount.as_str().map_or(0, str::len);
+                        *budget = budget.checked_sub(added).ok_or_else(|| {
+                            let name = range.name();
+                            format!("the defaults of LimitRange {name:?} add more than {MAX_ADDED_BYTES} bytes to its containers")
+                        })?;
+                        container["resources"][kind][resource] = amount.clone();
+                        set.push(resource.as_str());
+                    }
+                }
+                if !set.is_empty() {
+                    set.sort_unstable();
+                    said.push(format!("{} {word} for {what} {name}", set.join(", ")));
+                }
+            }
+        }
+    }
+    if !said.is_empty() {
+        pod["metadata"]["annotations"][ANNOTATION] =
+            json!(format!("LimitRanger plugin set: {}", said.join("; ")));
+    }
+    Ok(())
+}
+
+fn check_pod(limit: &Value, pod: &Value, errors: &mut Vec<String>) {
+    let what = limit.text(&["type"]);
+    let bounds = bounds(limit);
+    match what {
+        "Container" => {
+            let lists = ["containers", "initContainers"];
+            for container in lists.iter().flat_map(|field| pod.list(&["spec", field])) {
+                let of = |kind| quantities(container.field(&["resources", kind]));
+                check(&bounds, what, &of("requests"), &of("limits"), errors);
+                if errors.len() >= MAX_VIOLATIONS {
+                    return;
+                }
+            }
+        }
+        "Pod" => {
+            let options = Options {
+                exclude_overhead: true,
+                ..Options::default()
+            };
+            let of = |field| pod_total(pod, field, options);
+            check(
+                &bounds,
+                what,
+                &of(Field::Requests),
+                &of(Field::Limits),
+                errors,
+            );
+        }
+        _ => {}
+    }
+}
+
+fn check_claim(limit: &Value, claim: &Value) -> Vec<String> {
+    const TYPE: &str = "PersistentVolumeClaim";
+    if limit.text(&["type"]) != TYPE {
+        return Vec::new();
+    }
+    let requests = quantities(claim.field(&["spec", "resources", "requests"]));
+    let none = ResourceList::new();
+    let min = quantities(limit.get("min")).into_iter();
+    let max = quantities(limit.get("max")).into_iter();
+    min.filter_map(|(resource, enforced)| minimum(TYPE, &resource, enforced, &requests, &none))
+        .chain(
+            max.filter_map(|(resource, enforced)| match requests.get(&resource) {
+                None => Some(format!(
+                    "maximum {resource} usage per {TYPE} is {enforced}.  No request is specified"
+                )),
+                Some(request) if *request > enforced => Some(format!(
+                    "maximum {resource} usage per {TYPE} is {enforced}, but request is {request}"
+                )),
+                Some(_) => None,
+            }),
+        )
+        .collect()
+}
+
+type Check = fn(&str, &str, Quantity, &ResourceList, &ResourceList) -> Option<String>;
+
+/// What a limit enforces, and how.
+fn bounds(limit: &Value) -> [(ResourceList, Check); 3] {
+    let of = |field: &str| quantities(limit.get(field));
+    [
+        (of("min"), minimum),
+        (of("max"), maximum),
+        (of("maxLimitRequestRatio"), ratio),
+    ]
+}
+
+fn check(
+    bounds: &[(ResourceList, Check)],
+    what: &str,
+    requests: &ResourceList,
+    limits: &ResourceList,
+    errors: &mut Vec<String>,
+) {
+    let enforced = bounds.iter().flat_map(|(list, check)| {
+        list.iter()
+            .map(move |(name, amount)| (name, *amount, check))
+    });
+    let violations =
+        enforced.filter_map(|(name, amount, check)| check(what, name, amount, requests, limits));
+    errors.extend(violations.take(MAX_VIOLATIONS.saturating_sub(errors.len())));
+}
+
+fn minimum(
+    what: &str,
+    resource: &str,
+    enforced: Quantity,
+    requests: &ResourceList,
+    limits: &ResourceList,
+) -> Option<String> {
+    let usage = format!("minimum {resource} usage per {what} is {enforced}");
+    match (requests.get(resource), limits.get(resource)) {
+        (None, _) => Some(format!("{usage}.  No request is specified")),
+        (Some(request), _) if *request < enforced => {
+            Some(format!("{usage}, but request is {request}"))
+        }
+        (_, Some(limit)) if *limit < enforced => Some(format!("{usage}, but limit is {limit}")),
+        _ => None,
+    }
+}
+
+fn maximum(
+    what: &str,
+    resource: &str,
+    enforced: Quantity,
+    requests: &ResourceList,
+    limits: &ResourceList,
+) -> Option<String> {
+    let usage = format!("maximum {resource} usage per {what} is {enforced}");
+    match (requests.get(resource), limits.get(resource)) {
+        (_, None) => Some(format!("{usage}.  No limit is specified")),
+        (_, Some(limit)) if *limit > enforced => Some(format!("{usage}, but limit is {limit}")),
+        (Some(request), _) if *request > enforced => {
+            Some(format!("{usage}, but request is {request}"))
+        }
+        _ => None,
+    }
+}
+
+fn ratio(
+    what: &str,
+    resource: &str,
+    enforced: Quantity,
+    requests: &ResourceList,
+    limits: &ResourceList,
+) -> Option<String> {
+    let usage = format!("{resource} max limit to request ratio per {what} is {enforced}");
+    let some = |list: &ResourceList| list.get(resource).copied().filter(|q| !q.is_zero());
+    let Some(request) = some(requests) else {
+        return Some(format!(
+            "{usage}, but no request is specified or request is 0"
+        ));
+    };
+    let Some(limit) = some(limits) else {
+        return Some(format!("{usage}, but no limit is specified or limit is 0"));
+    };
+    let milli = request.value() <= MAX_MILLI_VALUE && limit.value() <= MAX_MILLI_VALUE;
+    let units = |q: Quantity| if milli { q.milli_value() } else { q.value() } as f64;
+    let provided = units(limit) / units(request);
+    let allowed = enforced.milli_value() as f64 / 1000.0;
+    (provided > allowed).then(|| format!("{usage}, but provided ratio is {provided:.6}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(n: usize, item: impl Fn(usize) -> Value) -> Value {
+        (0..n).map(item).collect()
+    }
+
+    #[test]
+    fn ranges_and_containers_do_not_multiply_without_end() {
+        let amounts: Value = (0..8000)
+            .map(|n| (format!("example.com/r{n}"), json!("1")))
+            .collect::<serde_json::Map<_, _>>()
+            .into();
+        let limit =
+            json!({"type": "Container", "default": amounts, "min": amounts, "max": amounts});
+        let range = json!({"metadata": {"name": "wide"}, "spec": {"limits": [limit]}});
+        let containers = list(1000, |n| json!({"name": format!("c{n}")}));
+        let mut pod = json!({"metadata": {}, "spec": {"containers": containers}});
+        let mut violations = Vec::new();
+        check_pod(&limit, &pod, &mut violations);
+        assert_eq!(violations.len(), MAX_VIOLATIONS);
+        let mut budget = MAX_ADDED_BYTES;
+        let refused =
+            set_defaults(&mut pod, &range, &mut budget).expect_err("sixteen million amounts");
+        assert_eq!(
+            refused,
+            r#"the defaults of LimitRange "wide" add more than 1048576 bytes to its containers"#
+        );
+        assert!(pod.to_string().len() < 3 * MAX_ADDED_BYTES);
+    }
+
+    #[test]
+    fn a_hundred_containers_get_their_defaults() {
+        let amounts = json!({"cpu": "1", "memory": "1Gi", "ephemeral-storage": "10Gi", "example.com/gpu": "1"});
+        let range = json!({"spec": {"limits": [{"type": "Container", "default": amounts}]}});
+        let containers = list(100, |n| json!({"name": format!("c{n}")}));
+        let mut pod = json!({"metadata": {}, "spec": {"containers": containers}});
+        assert_eq!(
+            set_defaults(&mut pod, &range, &mut MAX_ADDED_BYTES.clone()),
+            Ok(())
+        );
+        assert_eq!(
+            pod["spec"]["containers"][99]["resources"]["limits"],
+            amounts
+        );
+        assert_eq!(
+            pod["spec"]["containers"][99]["resources"]["requests"],
+            amounts
+        );
+    }
+}

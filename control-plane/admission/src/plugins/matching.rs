@@ -1,0 +1,159 @@
+//! Which writes a webhook or a policy is about: rules with scopes, selectors of objects and namespaces, and whether the same
+//! resource under another name or version counts (`matchPolicy`).
+//!
+//! Shared by webhooks and policies. It decides from a write's attributes; what must be looked up besides is looked up once for
+//! all who ask ([`Lookups`]).
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/predicates`.
+
+mod lookups;
+mod rule;
+
+use api_machinery::{LabelSelector, ObjectExt, SelectorError, Status};
+use serde_json::Value;
+
+use crate::interfaces::{Attributes, Operation, ResourceMapping};
+
+pub(crate) use lookups::Lookups;
+use rule::Rule;
+
+/// What a webhook or a policy wants to see.
+#[derive(Clone, Debug)]
+pub(crate) struct MatchResources {
+    /// None at all: a webhook sees nothing, a policy everything.
+    rules: Option<Vec<Rule>>,
+    excluded: Vec<Rule>,
+    /// Whether a rule for one version is one for all versions.
+    equivalents_count: bool,
+    namespaces: Result<LabelSelector, SelectorError>,
+    objects: Result<LabelSelector, SelectorError>,
+}
+
+impl MatchResources {
+    /// Of a webhook, which has `rules` beside its selectors.
+    pub fn of_webhook(webhook: &Value) -> Self {
+        let rules = Some(Rule::all(webhook.list(&["rules"])));
+        Self::new(webhook, rules, Vec::new())
+    }
+
+    /// Of a policy's `matchConstraints` or a binding's `matchResources`.
+    pub fn of_policy(resources: &Value) -> Self {
+        let rules = Rule::all(resources.list(&["resourceRules"]));
+        let rules = Some(rules).filter(|rules| !rules.is_empty());
+        let excluded = Rule::all(resources.list(&["excludeResourceRules"]));
+        Self::new(resources, rules, excluded)
+    }
+
+    fn new(value: &Value, rules: Option<Vec<Rule>>, excluded: Vec<Rule>) -> Self {
+        let selector = |field: &str| match value.field(&[field]) {
+            Some(selector) => LabelSelector::from_object(Some(selector)),
+            None => Ok(LabelSelector::everything()),
+        };
+        Self {
+            rules,
+            excluded,
+            equivalents_count: value.text(&["matchPolicy"]) != "Exact",
+            namespaces: selector("namespaceSelector"),
+            objects: selector("objectSelector"),
+        }
+    }
+
+    /// The mapping under which the write matches, if it does.
+    ///
+    /// # Errors
+    /// 404 where the namespace is not there whose labels decide, 500 for a selector that cannot be understood.
+    pub async fn matches(
+        &self,
+        write: &Attributes,
+        lookups: &Lookups<'_>,
+    ) -> Result<Option<ResourceMapping>, Status> {
+        let mapping = match &self.rules {
+            Some(rules) => self.find(rules, write, lookups),
+            None => Some(request_mapping(write)),
+        };
+        let Some(mapping) = mapping else {
+            return Ok(None);
+        };
+        let is_match = self.find(&self.excluded, write, lookups).is_none()
+            && selects_object(understood(&self.objects)?, write)
+            && selects_namespace(understood(&self.namespaces)?, write, lookups).await?;
+        Ok(is_match.then_some(mapping))
+    }
+
+    /// The mapping under which the first rule matches: the request's own, else an equivalent one.
+    fn find(
+        &self,
+        rules: &[Rule],
+        write: &Attributes,
+        lookups: &Lookups<'_>,
+    ) -> Option<ResourceMapping> {
+        let own = (write.group.as_str(), write.version.as_str());
+        if rules.iter().any(|rule| rule.matches(write, own)) {
+            return Some(request_mapping(write));
+        }
+        // All equivalents have the same plural: most rules are out of the question without looking.
+        if !self.equivalents_count || !rules.iter().any(|rule| rule.may_match(write)) {
+            return None;
+        }
+        let equivalents = lookups.equivalents(write);
+        let others = || {
+            let mappings = equivalents.iter();
+            mappings.filter(|mapping| (mapping.group.as_ref(), mapping.version.as_ref()) != own)
+        };
+        rules
+            .iter()
+            .find_map(|rule| {
+                others().find(|mapping| rule.matches(write, (&mapping.group, &mapping.version)))
+            })
+            .cloned()
+    }
+}
+
+fn understood(selector: &Result<LabelSelector, SelectorError>) -> Result<&LabelSelector, Status> {
+    selector.as_ref().map_err(Status::internal_error)
+}
+
+/// Whether the labels of the object, new or old, are selected.
+fn selects_object(selector: &LabelSelector, write: &Attributes) -> bool {
+    let selects = |object: &Value| {
+        let metadata = object.field(&["metadata"]);
+        metadata.is_some_and(|metadata| selector.matches(&metadata.map(&["labels"])))
+    };
+    selector.is_everything()
+        || write.object.as_ref().is_some_and(selects)
+        || write.old.as_deref().is_some_and(selects)
+}
+
+async fn selects_namespace(
+    selector: &LabelSelector,
+    write: &Attributes,
+    lookups: &Lookups<'_>,
+) -> Result<bool, Status> {
+    let is_namespace = write.resource == "namespaces";
+    if selector.is_everything() || write.namespace.is_empty() && !is_namespace {
+        return Ok(true);
+    }
+    // Nobody else knows the labels that a namespace is getting.
+    let changes = matches!(write.operation, Operation::Create | Operation::Update);
+    if is_namespace && write.subresource.is_empty() && changes {
+        let labels = write.object.as_ref();
+        let labels = labels.and_then(|object| object.map(&["metadata", "labels"]));
+        return Ok(selector.matches(&labels));
+    }
+    let namespace = lookups.namespace(write).await?;
+    Ok(selector.matches(&namespace.map(&["metadata", "labels"])))
+}
+
+/// The request's own mapping.
+pub(crate) fn request_mapping(write: &Attributes) -> ResourceMapping {
+    ResourceMapping {
+        group: write.group.clone().into(),
+        version: write.version.clone().into(),
+        resource: write.resource.clone().into(),
+        subresource: write.subresource.clone().into(),
+        kind: write.kind.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

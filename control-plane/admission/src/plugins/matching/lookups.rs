@@ -1,0 +1,66 @@
+//! What must be looked up to say whether a write matches: once for a write, and only if somebody needs it.
+
+use std::sync::{Arc, OnceLock};
+
+use api_client::ObjectReader;
+use api_machinery::Status;
+use serde_json::Value;
+
+use crate::interfaces::{Attributes, ObjectInterfaces, ResourceMapping};
+
+/// Lookups for one write.
+pub(crate) struct Lookups<'a> {
+    reader: &'a dyn ObjectReader,
+    interfaces: &'a dyn ObjectInterfaces,
+    equivalents: OnceLock<Vec<ResourceMapping>>,
+    namespace: tokio::sync::OnceCell<Arc<Value>>,
+}
+
+impl<'a> Lookups<'a> {
+    pub fn new(reader: &'a dyn ObjectReader, interfaces: &'a dyn ObjectInterfaces) -> Self {
+        Self {
+            reader,
+            interfaces,
+            equivalents: OnceLock::new(),
+            namespace: tokio::sync::OnceCell::new(),
+        }
+    }
+
+    /// The equivalent resources of the write.
+    pub fn equivalents(&self, write: &Attributes) -> &[ResourceMapping] {
+        self.equivalents.get_or_init(|| {
+            let (group, resource) = (&write.group, &write.resource);
+            self.interfaces
+                .equivalents(group, resource, &write.subresource)
+        })
+    }
+
+    /// The namespace that the write is in.
+    ///
+    /// # Errors
+    /// 404 where it is not there.
+    pub async fn namespace(&self, write: &Attributes) -> Result<&Arc<Value>, Status> {
+        let find = async || {
+            let name = &write.namespace;
+            if let Some(found) = self.reader.get("", "namespaces", "", name) {
+                return Ok(found);
+            }
+            // The cache may be behind.
+            let found = self.reader.get_latest("", "namespaces", "", name).await?;
+            found.ok_or_else(|| Status::not_found("", "namespaces", name))
+        };
+        self.namespace.get_or_try_init(find).await
+    }
+
+    /// The namespace that expressions may look at: none for cluster-scoped objects, namespaces included.
+    ///
+    /// # Errors
+    /// 404 where it is not there.
+    pub async fn own_namespace(&self, write: &Attributes) -> Result<Option<Arc<Value>>, Status> {
+        let is_namespace = write.group.is_empty() && write.resource == "namespaces";
+        match write.namespace.is_empty() || is_namespace {
+            true => Ok(None),
+            false => self.namespace(write).await.cloned().map(Some),
+        }
+    }
+}

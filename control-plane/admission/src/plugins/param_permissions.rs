@@ -1,0 +1,278 @@
+//! A policy reads its parameters for everybody whom it checks, and may say in its messages what they hold. So whoever names
+//! parameters must be allowed to read them.
+//!
+//! Upstream has this in the storage of the four kinds; here it is one row more.
+//!
+//! Upstream: `pkg/registry/admissionregistration/validatingadmissionpolicy/authz.go`.
+
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::{FieldError, FieldPath, ObjectExt, Status, go_quote};
+use async_trait::async_trait;
+use auth::{AccessQuery, Authorization, SUPERUSERS};
+use serde_json::Value;
+
+use crate::interfaces::{Admission, Attributes, GroupVersionKind, ObjectInterfaces, Operation};
+
+const GROUP: &str = "admissionregistration.k8s.io";
+
+pub(super) struct ParamPermissions {
+    pub(super) reader: Arc<dyn ObjectReader>,
+    pub(super) authorization: Authorization,
+    pub(super) interfaces: Arc<dyn ObjectInterfaces>,
+}
+
+/// Which objects are read: `*` is any.
+struct ReadScope {
+    group: String,
+    version: String,
+    resource: String,
+}
+
+impl ParamPermissions {
+    /// The resource of a `paramKind`. What is not known could become anything.
+    fn resource(&self, kind: &Value) -> ReadScope {
+        let any = || "*".to_owned();
+        if !kind.is_object() {
+            return ReadScope {
+                group: any(),
+                version: any(),
+                resource: any(),
+            };
+        }
+        let version = kind.text(&["apiVersion"]);
+        let (group, version) = version.split_once('/').unwrap_or(("", version));
+        let named = GroupVersionKind {
+            group: group.to_owned().into(),
+            version: version.to_owned().into(),
+            kind: kind.text(&["kind"]).to_owned().into(),
+        };
+        let mapping = self.interfaces.resource_of(&named);
+        ReadScope {
+            group: group.to_owned(),
+            version: version.to_owned(),
+            resource: mapping.map_or_else(any, |(mapping, _)| mapping.resource.to_string()),
+        }
+    }
+
+    fn may(
+        &self,
+        attributes: &Attributes,
+        verb: &str,
+        read: &ReadScope,
+        namespace: &str,
+        name: &str,
+    ) -> bool {
+        let query = AccessQuery {
+            verb,
+            is_resource: true,
+            group: &read.group,
+            version: &read.version,
+            resource: &read.resource,
+            namespace,
+            name,
+            ..AccessQuery::default()
+        };
+        let decision = self.authorization.decide(&attributes.user, &query);
+        decision.is_allowed()
+    }
+
+    /// A policy may be bound to any object of its kind.
+    fn check_policy(&self, attributes: &Attributes, object: &Value) -> Result<(), String> {
+        let kind = &object["spec"]["paramKind"];
+        if self.may(attributes, "get", &self.resource(kind), "*", "*") {
+            return Ok(());
+        }
+        Err(format!(
+            "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
+            go_quote(&attributes.user.name),
+            kind.text(&["kind"]),
+            kind.text(&["apiVersion"]),
+        ))
+    }
+
+    async fn check_binding(
+        &self,
+        attributes: &Attributes,
+        object: &Value,
+        policies: &str,
+    ) -> Result<(), String> {
+        let policy = object.text(&["spec", "policyName"]);
+        let found = self.reader.get_latest(GROUP, policies, "", policy).await;
+        let found = found.ok().flatten();
+        let kind = found.as_ref().map(|policy| &policy["spec"]["paramKind"]);
+        let read = self.resource(kind.unwrap_or(&Value::Null));
+        let (namespace, name) = (
+            object.text(&["spec", "paramRef", "namespace"]),
+            object.text(&["spec", "paramRef", "name"]),
+        );
+        let verb = if name.is_empty() { "list" } else { "get" };
+        if self.may(attributes, verb, &read, namespace, name) {
+            return Ok(());
+        }
+        let user = go_quote(&attributes.user.name);
+        Err(match found {
+            Some(_) => format!(
+                "user {user} does not have \"{verb}\" permission on the object referenced by paramRef"
+            ),
+            None => format!(
+                "unable to get policy {policy} to determine minimum required permissions and user {user} does not have \
+                 \"{verb}\" permission for all groups, versions and resources"
+            ),
+        })
+    }
+}
+
+#[async_trait]
+impl Admission for ParamPermissions {
+    fn name(&self) -> &'static str {
+        "ParamPermissions"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        attributes.group == GROUP
+            && attributes.subresource.is_empty()
+            && attributes.resource.contains("admissionpolic")
+            && matches!(attributes.operation, Operation::Create | Operation::Update)
+            && !attributes.user.is_in_group(SUPERUSERS)
+    }
+
+    async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
+        let Some(object) = &attributes.object else {
+            return Ok(());
+        };
+        let same = |field: &str| {
+            let old = attributes.old.as_ref();
+            old.is_some_and(|old| old["spec"][field] == object["spec"][field])
+        };
+        let (field, kind, outcome) = match attributes.resource.as_str() {
+            "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
+                if object["spec"]["paramKind"].is_null() || same("paramKind") {
+                    return Ok(());
+                }
+                let kind = match attributes.resource.starts_with('v') {
+                    true => "ValidatingAdmissionPolicy",
+                    false => "MutatingAdmissionPolicy",
+                };
+                ("paramKind", kind, self.check_policy(attributes, object))
+            }
+            bindings => {
+                if object["spec"]["paramRef"].is_null() || same("paramRef") && same("policyName") {
+                    return Ok(());
+                }
+                let (kind, policies) = match bindings.starts_with('v') {
+                    true => (
+                        "ValidatingAdmissionPolicyBinding",
+                        "validatingadmissionpolicies",
+                    ),
+                    false => (
+                        "MutatingAdmissionPolicyBinding",
+                        "mutatingadmissionpolicies",
+                    ),
+                };
+                let outcome = self.check_binding(attributes, object, policies).await;
+                ("paramRef", kind, outcome)
+            }
+        };
+        outcome.map_err(|detail| {
+            let spec = FieldPath::root("spec");
+            let error = FieldError::forbidden(&spec.child(field), detail);
+            Status::invalid(GROUP, kind, &attributes.name, &[error])
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::fake::Objects;
+    use auth::UserInfo;
+    use serde_json::json;
+
+    use super::*;
+    use crate::plugins::admission_plugins;
+    use crate::testing::admission_context;
+
+    /// Gives jane permissions on the core group. Nothing is served here, so that a kind could be any of its resources.
+    fn allow(objects: &Objects, verbs: &[&str]) {
+        let group = "rbac.authorization.k8s.io";
+        let rule = json!({"verbs": verbs, "apiGroups": [""], "resources": ["*"]});
+        let role = json!({"metadata": {"name": "reader"}, "rules": [rule]});
+        let binding = json!({
+            "metadata": {"name": "reader"},
+            "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "reader"},
+            "subjects": [{"kind": "User", "name": "jane", "apiGroup": group}],
+        });
+        objects.put(group, "clusterroles", role);
+        objects.put(group, "clusterrolebindings", binding);
+    }
+
+    async fn write(
+        objects: &Arc<Objects>,
+        resource: &str,
+        spec: Value,
+        old: Option<Value>,
+    ) -> Result<(), String> {
+        let jane = UserInfo {
+            name: "jane".into(),
+            ..UserInfo::default()
+        };
+        let object = |spec| json!({"metadata": {"name": "p"}, "spec": spec});
+        let attributes = Attributes {
+            operation: match old {
+                Some(_) => Operation::Update,
+                None => Operation::Create,
+            },
+            group: GROUP.into(),
+            version: "v1".into(),
+            resource: resource.into(),
+            name: "p".into(),
+            object: Some(object(spec)),
+            old: old.map(|spec| Arc::new(object(spec))),
+            user: Arc::new(jane),
+            ..Attributes::default()
+        };
+        for plugin in admission_plugins(&admission_context(objects)) {
+            if plugin.name() == "ParamPermissions" && plugin.handles(&attributes) {
+                return plugin.validate(&attributes).await.map_err(|s| s.message);
+            }
+        }
+        panic!("nobody looks");
+    }
+
+    #[tokio::test]
+    async fn a_policy_reads_nothing_that_its_author_may_not() {
+        for kind in ["validating", "mutating"] {
+            let objects = Arc::new(Objects::default());
+            let (policies, bindings) = (
+                format!("{kind}admissionpolicies"),
+                format!("{kind}admissionpolicybindings"),
+            );
+            let policy = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
+            let named = json!({"policyName": "p", "paramRef": {"name": "s", "namespace": "a"}});
+            let all = json!({"policyName": "p", "paramRef": {"selector": {}}});
+            let ask = |resource: &str, spec: &Value, old: Option<&Value>| {
+                let (objects, resource) = (objects.clone(), resource.to_owned());
+                let (spec, old) = (spec.clone(), old.cloned());
+                async move { write(&objects, &resource, spec, old).await }
+            };
+            let unknown = ask(&bindings, &named, None).await.expect_err("no policy");
+            assert!(unknown.contains("unable to get policy p"), "{unknown}");
+            let stored = json!({"metadata": {"name": "p"}, "spec": policy});
+            objects.put(GROUP, &policies, stored);
+            for (resource, spec) in [(&policies, &policy), (&bindings, &named), (&bindings, &all)] {
+                ask(resource, spec, None).await.expect_err("not allowed");
+                ask(resource, spec, Some(&json!({})))
+                    .await
+                    .expect_err("not allowed");
+                ask(resource, spec, Some(spec)).await.expect("as before");
+            }
+            allow(&objects, &["get"]);
+            ask(&policies, &policy, None).await.expect("may get");
+            ask(&bindings, &named, None).await.expect("may get");
+            ask(&bindings, &all, None).await.expect_err("may not list");
+            allow(&objects, &["list"]);
+            ask(&bindings, &all, None).await.expect("may list");
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! PodSecurity: the Pod Security Standards, as the labels `pod-security.kubernetes.io/*` of a namespace ask for them.
+//!
+//! `enforce` refuses pods; `warn` (the same level unless set) warns the user, also about the templates of workloads.
+//! Without labels everything is allowed, as upstream. The checks are those of the newest version, whichever a label
+//! names.
+//!
+//! Upstream: `staging/src/k8s.io/pod-security-admission/admission`.
+
+mod checks;
+mod policy;
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::{ObjectExt, Status, go_quote};
+use async_trait::async_trait;
+use serde_json::Value;
+
+use super::forbid;
+use crate::interfaces::{Admission, Attributes, Operation};
+use checks::{Violation, violations};
+use policy::{Level, Policy};
+
+/// Pods that are looked at when a namespace becomes stricter.
+const EXISTING_PODS_LIMIT: usize = 3000;
+
+/// Kinds with a pod template: group, resource, where it is.
+const TEMPLATES: [(&str, &str, &[&str]); 9] = [
+    ("", "replicationcontrollers", &["spec", "template"]),
+    ("", "podtemplates", &["template"]),
+    ("apps", "deployments", &["spec", "template"]),
+    ("apps", "replicasets", &["spec", "template"]),
+    ("apps", "statefulsets", &["spec", "template"]),
+    ("apps", "daemonsets", &["spec", "template"]),
+    ("batch", "jobs", &["spec", "template"]),
+    (
+        "batch",
+        "cronjobs",
+        &["spec", "jobTemplate", "spec", "template"],
+    ),
+    ("", "pods", &[]),
+];
+
+/// Subresources of pods that change nothing of what a pod asks for. Any other is looked at, those to come included.
+const NO_POD: [&str; 8] = [
+    "attach",
+    "binding",
+    "eviction",
+    "exec",
+    "log",
+    "portforward",
+    "proxy",
+    "status",
+];
+
+pub(super) struct PodSecurity {
+    pub(super) reader: Arc<dyn ObjectReader>,
+}
+
+impl PodSecurity {
+    fn policy(&self, namespace: &str, mode: &str) -> Policy {
+        let namespace = self.reader.get("", "namespaces", "", namespace);
+        namespace.map_or_else(Policy::default, |namespace| Policy::of(&namespace, mode))
+    }
+
+    /// What is wrong with the pod of a write under a mode's policy.
+    fn violation(&self, attributes: &Attributes, mode: &str) -> Option<String> {
+        let pod = pod_of(attributes)?;
+        let policy = self.policy(&attributes.namespace, mode);
+        let found = violations(policy.level, pod);
+        let found: Vec<String> = found.iter().map(Violation::to_string).collect();
+        (!found.is_empty()).then(|| {
+            let policy = go_quote(&policy.to_string());
+            format!("PodSecurity {policy}: {}", found.join(", "))
+        })
+    }
+
+    /// Warnings about pods that a namespace's new policy would not let in.
+    fn existing(&self, namespace: &Value, old: &Value) -> Vec<String> {
+        let (new, old) = (Policy::of(namespace, "enforce"), Policy::of(old, "enforce"));
+        if new == old
+            || new.level == Level::Privileged
+            || (new.version == old.version && new.level < old.level)
+        {
+            return Vec::new();
+        }
+        let pods = self.reader.list("", "pods", Some(namespace.name()));
+        let mut by_reason: BTreeMap<String, (String, usize)> = BTreeMap::new();
+        for pod in pods.iter().take(EXISTING_PODS_LIMIT) {
+            let reasons: Vec<String> = violations(new.level, pod)
+                .into_iter()
+                .map(|v| v.reason)
+                .collect();
+            if !reasons.is_empty() {
+                by_reason
+                    .entry(reasons.join(", "))
+                    .or_insert_with(|| (pod.name().into(), 0))
+                    .1 += 1;
+            }
+        }
+        if by_reason.is_empty() {
+            return Vec::new();
+        }
+        let mut warnings: Vec<String> = by_reason
+            .into_iter()
+            .map(|(reason, (pod, count))| match count {
+                1 => format!("{pod}: {reason}"),
+                2 => format!("{pod} (and 1 other pod): {reason}"),
+                _ => format!("{pod} (and {} other pods): {reason}", count - 1),
+            })
+            .collect();
+        warnings.sort();
+        let (name, policy) = (go_quote(namespace.name()), go_quote(&new.to_string()));
+        let head = format!(
+            "existing pods in namespace {name} violate the new PodSecurity enforce level {policy}"
+        );
+        warnings.insert(0, head);
+        warnings
+    }
+}
+
+/// The pod (or template) of a write; none where nothing of it that counts can have changed.
+fn pod_of(attributes: &Attributes) -> Option<&Value> {
+    let path = template_of(attributes)?;
+    let pod = attributes.object.as_ref()?.field(path)?;
+    let old = attributes.old.as_ref().and_then(|old| old.field(path));
+    let same = old.is_some_and(|old| match path {
+        [] => same_images(pod, old),
+        _ => {
+            old["spec"] == pod["spec"]
+                && old["metadata"]["annotations"] == pod["metadata"]["annotations"]
+        }
+    });
+    (!same).then_some(pod)
+}
+
+/// Where the pod of a write is; none for writes that are about no pod.
+fn template_of(attributes: &Attributes) -> Option<&'static [&'static str]> {
+    let (_, resource, path) = TEMPLATES.iter().find(|(group, resource, _)| {
+        attributes.group == *group && attributes.resource == *resource
+    })?;
+    let counts = match *resource {
+        "pods" => !NO_POD.contains(&attributes.subresource.as_str()),
+        _ => attributes.subresource.is_empty(),
+    };
+    counts.then_some(*path)
+}
+
+/// Whether a pod has the containers that it had, with the same images: a change of anything else makes it no worse.
+fn same_images(pod: &Value, old: &Value) -> bool {
+    let own = ["containers", "initContainers"];
+    let before: HashSet<_> = images(old, "ephemeralContainers").collect();
+    own.iter()
+        .all(|list| images(pod, list).eq(images(old, list)))
+        && images(pod, "ephemeralContainers").all(|container| before.contains(&container))
+}
+
+/// Names and images.
+fn images<'p>(pod: &'p Value, list: &str) -> impl Iterator<Item = (&'p str, &'p str)> {
+    let containers = pod.list(&["spec", list]).iter();
+    containers.map(|container| (container.text(&["name"]), container.text(&["image"])))
+}
+
+#[async_trait]
+impl Admission for PodSecurity {
+    fn name(&self) -> &'static str {
+        "PodSecurity"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        matches!(attributes.operation, Operation::Create | Operation::Update)
+            && (attributes.is("", "namespaces") || template_of(attributes).is_some())
+    }
+
+    async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        if attributes.resource == "namespaces" {
+            if let (Some(namespace), Some(old)) = (&attributes.object, &attributes.old) {
+                let warnings = self.existing(namespace, old).into_iter();
+                warnings.for_each(|sentence| attributes.recorder.warn(sentence));
+            }
+        } else if let Some(warning) = self.violation(attributes, "warn") {
+            attributes.recorder.warn(format!("would violate {warning}"));
+        }
+        Ok(())
+    }
+
+    async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
+        match attributes.resource.as_str() {
+            "namespaces" => {
+                let Some(namespace) = &attributes.object else {
+                    return Ok(());
+                };
+                let errors = policy::label_errors(namespace);
+                let known = attributes
+                    .old
+                    .as_ref()
+                    .is_some_and(|old| policy::label_errors(old) == errors);
+                if errors.is_empty() || known {
+                    return Ok(());
+                }
+                Err(Status::invalid("", "Namespace", namespace.name(), &errors))
+            }
+            "pods" => match self.violation(attributes, "enforce") {
+                Some(reason) => Err(forbid(attributes, format!("violates {reason}"))),
+                None => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn no_word_of_a_pod_relaxes_a_level() {
+        for said in [
+            json!({}),
+            json!({"os": {"name": "windows"}}),
+            json!({"hostUsers": false}),
+        ] {
+            let mut pod = json!({"spec": said});
+            pod["spec"]["containers"] = json!([{"name": "c", "securityContext": {"runAsUser": 0}}]);
+            let reasons: Vec<String> = violations(Level::Restricted, &pod)
+                .into_iter()
+                .map(|violation| violation.reason)
+                .collect();
+            let expect = [
+                "allowPrivilegeEscalation != false",
+                "unrestricted capabilities",
+                "runAsNonRoot != true",
+                "runAsUser=0",
+                "seccompProfile",
+            ];
+            assert_eq!(reasons, expect, "{said}");
+        }
+    }
+
+    #[test]
+    fn a_pod_is_looked_at_again_when_its_images_change() {
+        let pod = |image: &str, debuggers: &[&str]| {
+            let named = |name: &&str| json!({"name": name, "image": "tools"});
+            let debuggers: Vec<Value> = debuggers.iter().map(named).collect();
+            json!({"spec": {"containers": [{"name": "c", "image": image}], "ephemeralContainers": debuggers}})
+        };
+        let old = pod("a", &["x"]);
+        assert!(same_images(&pod("a", &["x"]), &old));
+        assert!(!same_images(&pod("b", &["x"]), &old));
+        assert!(!same_images(&pod("a", &["x", "y"]), &old));
+    }
+}

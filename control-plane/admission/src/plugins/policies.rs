@@ -1,0 +1,101 @@
+//! MutatingAdmissionPolicy and ValidatingAdmissionPolicy: expressions that are kept as objects change writes and refuse them.
+//!
+//! `policy` compiles a policy, once for each change of it; `hooks` keeps all of them with their bindings; `selection` finds those
+//! that a write concerns, with the objects that their bindings give them (`params`). `validating` and `mutating` run them.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy`.
+
+mod hooks;
+mod mutating;
+mod params;
+mod policy;
+mod selection;
+mod validating;
+
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::Status;
+use async_trait::async_trait;
+use auth::Authorization;
+
+use super::AdmissionContext;
+use super::exempt::is_exempt;
+use crate::interfaces::{Admission, Attributes, ObjectInterfaces, Operation};
+use crate::metrics::AdmissionMetrics;
+use hooks::Hooks;
+
+const GROUP: &str = "admissionregistration.k8s.io";
+
+/// What both plugins work with.
+struct Shared {
+    reader: Arc<dyn ObjectReader>,
+    interfaces: Arc<dyn ObjectInterfaces>,
+    authorization: Authorization,
+    metrics: AdmissionMetrics,
+    hooks: Hooks,
+}
+
+impl Shared {
+    fn new(context: &AdmissionContext, is_mutating: bool) -> Self {
+        Self {
+            reader: context.reader.clone(),
+            interfaces: context.interfaces.clone(),
+            authorization: context.authorization.clone(),
+            metrics: context.metrics.clone(),
+            hooks: Hooks::new(context.reader.clone(), is_mutating),
+        }
+    }
+
+    fn concerns(&self, write: &Attributes) -> bool {
+        !self.hooks.current().is_empty() && !is_exempt(write)
+    }
+}
+
+pub(super) struct MutatingPolicies(Shared);
+
+impl MutatingPolicies {
+    const NAME: &str = "MutatingAdmissionPolicy";
+
+    pub(super) fn new(context: &AdmissionContext) -> Self {
+        Self(Shared::new(context, true))
+    }
+}
+
+#[async_trait]
+impl Admission for MutatingPolicies {
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
+    fn handles(&self, write: &Attributes) -> bool {
+        write.operation != Operation::Delete && self.0.concerns(write)
+    }
+
+    async fn admit(&self, write: &mut Attributes) -> Result<(), Status> {
+        mutating::run(&self.0, &self.0.hooks.current(), write).await
+    }
+}
+
+pub(super) struct ValidatingPolicies(Shared);
+
+impl ValidatingPolicies {
+    pub(super) fn new(context: &AdmissionContext) -> Self {
+        Self(Shared::new(context, false))
+    }
+}
+
+#[async_trait]
+impl Admission for ValidatingPolicies {
+    fn name(&self) -> &'static str {
+        "ValidatingAdmissionPolicy"
+    }
+
+    fn handles(&self, write: &Attributes) -> bool {
+        self.0.concerns(write)
+    }
+
+    async fn validate(&self, write: &Attributes) -> Result<(), Status> {
+        validating::run(&self.0, &self.0.hooks.current(), write).await
+    }
+}

@@ -1,0 +1,127 @@
+//! All policies of one kind with their bindings. A policy is compiled when it changes, and not before it is bound.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use api_client::{Memoized, ObjectReader};
+use api_machinery::ObjectExt;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::GROUP;
+use super::policy::Policy;
+use crate::plugins::matching::MatchResources;
+
+/// What a binding does with what a policy refuses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Actions {
+    pub deny: bool,
+    pub warn: bool,
+    pub audit: bool,
+}
+
+pub(super) struct Binding {
+    pub name: String,
+    /// None: whatever its policy is about.
+    pub criteria: Option<MatchResources>,
+    /// `paramRef`.
+    pub params: Option<Value>,
+    pub actions: Actions,
+    /// As audit annotations show them.
+    pub action_names: Value,
+}
+
+/// A policy that is bound.
+pub(super) struct Hook {
+    pub policy: Arc<Policy>,
+    pub bindings: Vec<Binding>,
+}
+
+pub(super) type AllHooks = Arc<[Hook]>;
+
+/// Compiled policies by name, with the resourceVersion that each was compiled from.
+type Compiled = HashMap<String, (String, Arc<Policy>)>;
+
+/// The current policies and bindings, compiled.
+pub(super) struct Hooks {
+    reader: Arc<dyn ObjectReader>,
+    policies: &'static str,
+    bindings: &'static str,
+    current: Memoized<AllHooks, 2>,
+    compiled: Mutex<Compiled>,
+}
+
+impl Hooks {
+    pub fn new(reader: Arc<dyn ObjectReader>, is_mutating: bool) -> Self {
+        let (policies, bindings) = match is_mutating {
+            true => (
+                "mutatingadmissionpolicies",
+                "mutatingadmissionpolicybindings",
+            ),
+            false => (
+                "validatingadmissionpolicies",
+                "validatingadmissionpolicybindings",
+            ),
+        };
+        Self {
+            current: Memoized::new(&*reader, GROUP, [policies, bindings]),
+            reader,
+            policies,
+            bindings,
+            compiled: Mutex::default(),
+        }
+    }
+
+    /// The hooks as the cache has them now, in the order of the policies' names.
+    pub fn current(&self) -> AllHooks {
+        let prepare = || self.prepare(&mut self.compiled.lock()).into();
+        self.current.get(prepare)
+    }
+
+    fn prepare(&self, compiled: &mut Compiled) -> Vec<Hook> {
+        let mut bindings = self.reader.list(GROUP, self.bindings, None);
+        bindings.sort_by(|a, b| a.name().cmp(b.name()));
+        let mut by_policy: HashMap<&str, Vec<Binding>> = HashMap::new();
+        for object in &bindings {
+            let policy = object.text(&["spec", "policyName"]);
+            by_policy.entry(policy).or_default().push(binding(object));
+        }
+        let mut policies = self.reader.list(GROUP, self.policies, None);
+        policies.sort_by(|a, b| a.name().cmp(b.name()));
+        let before = std::mem::take(compiled);
+        let hooks = policies.iter().filter_map(|object| {
+            let bindings = by_policy.remove(object.name())?;
+            let version = object.text(&["metadata", "resourceVersion"]);
+            let known = before
+                .get(object.name())
+                .filter(|(known, _)| known == version);
+            let policy = match known {
+                Some((_, policy)) => policy.clone(),
+                None => Arc::new(Policy::new(object)),
+            };
+            let entry = (version.to_owned(), policy.clone());
+            compiled.insert(object.name().to_owned(), entry);
+            Some(Hook { policy, bindings })
+        });
+        hooks.collect()
+    }
+}
+
+fn binding(object: &Value) -> Binding {
+    let spec = &object["spec"];
+    let actions = spec.list(&["validationActions"]);
+    let has = |wanted: &str| actions.iter().any(|action| action == wanted);
+    Binding {
+        name: object.name().to_owned(),
+        criteria: spec
+            .field(&["matchResources"])
+            .map(MatchResources::of_policy),
+        params: spec.field(&["paramRef"]).cloned(),
+        actions: Actions {
+            deny: has("Deny"),
+            warn: has("Warn"),
+            audit: has("Audit"),
+        },
+        action_names: Value::from(actions),
+    }
+}

@@ -1,0 +1,262 @@
+//! Mutating policies: one after the other, each sees what those before it made of the object.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy/mutating`.
+
+use std::fmt::Display;
+
+use api_machinery::{
+    JsonPatch, ObjectExt, PatchError, Reason, Status, StatusCause, strict_decoding_message,
+};
+use cel::{Budget, LIMIT_PER_OBJECT, Value as Evaluated};
+use serde_json::Value;
+
+use super::hooks::{Binding, Hook};
+use super::policy::{Change, Policy};
+use super::selection::{Invocation, Misconfigured, select};
+use super::{MutatingPolicies, Shared};
+use crate::interfaces::{Attributes, ResourceMapping};
+use crate::plugins::activation::ActivationSource;
+use crate::plugins::expression::Expression;
+use crate::plugins::forbid;
+use crate::plugins::matching::{Lookups, request_mapping};
+use crate::plugins::versioned_attributes::VersionedAttributesCache;
+
+const PLUGIN: &str = MutatingPolicies::NAME;
+
+/// Why a policy could not do its part.
+enum Failure {
+    /// The policy's failure policy decides.
+    OfPolicy(String),
+    /// The write fails in any case.
+    Fatal(Status),
+}
+
+/// What went wrong so far, with the policies that do not ignore it.
+#[derive(Default)]
+struct Failures(Vec<(String, Reason)>);
+
+impl Failures {
+    fn add(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str, reason: Reason) {
+        if policy.ignores_failures {
+            return;
+        }
+        let name = &policy.name;
+        let message = match binding {
+            Some(binding) => {
+                let binding = &binding.name;
+                format!("policy '{name}' with binding '{binding}' denied request: {why}")
+            }
+            None => format!("policy \"{name}\" denied request: {why}"),
+        };
+        self.0.push((message, reason));
+    }
+
+    /// # Errors
+    /// All failures; the first one gives message and reason.
+    fn conclude(self, write: &Attributes) -> Result<(), Status> {
+        let Some((message, reason)) = self.0.first() else {
+            return Ok(());
+        };
+        let mut status = forbid(write, "");
+        status.message.clone_from(message);
+        status.reason = reason.clone();
+        Err(self.0.into_iter().fold(status, |status, (message, _)| {
+            status.with_cause(StatusCause {
+                message,
+                ..StatusCause::default()
+            })
+        }))
+    }
+}
+
+/// Changes a write by all policies that are about it.
+///
+/// # Errors
+/// Where one of them fails that must not, or leaves something that is no object of the kind.
+pub(super) async fn run(
+    shared: &Shared,
+    hooks: &[Hook],
+    write: &mut Attributes,
+) -> Result<(), Status> {
+    let mut failures = Failures::default();
+    let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
+    let mut invocations = Vec::new();
+    for selected in select(shared, hooks, write, &lookups).await {
+        match selected {
+            Ok(invocation) => invocations.push(invocation),
+            Err(Misconfigured {
+                policy,
+                binding,
+                why,
+            }) => failures.add(policy, binding, &why, Reason::Forbidden),
+        }
+    }
+    if !invocations.is_empty() {
+        write.reinvocation.enter(PLUGIN, write.object.as_ref());
+        let (mut versioned_cache, mut is_changed) = (VersionedAttributesCache::default(), false);
+        for invocation in &invocations {
+            let changed = change(
+                shared,
+                invocation,
+                write,
+                &lookups,
+                &mut versioned_cache,
+                &mut failures,
+            );
+            if let Some(object) = changed.await? {
+                write.object = Some(object);
+                write.reinvocation.changed(PLUGIN);
+                versioned_cache.forget();
+                is_changed = true;
+            }
+            if invocation.policy.is_asked_again {
+                write.reinvocation.called(PLUGIN, &id(invocation));
+            }
+        }
+        // Unlike a webhook, a policy is asked again about what it changed itself.
+        if is_changed {
+            write.reinvocation.changed(PLUGIN);
+        }
+        write.reinvocation.leave(PLUGIN, write.object.as_ref());
+    }
+    failures.conclude(write)
+}
+
+/// Identifies an invocation.
+fn id(invocation: &Invocation<'_>) -> String {
+    let params = invocation.params.as_deref();
+    let (namespace, name) = params.map_or(("", ""), |p| (p.namespace(), p.name()));
+    let (policy, binding) = (&invocation.policy.name, &invocation.binding.name);
+    format!("{policy}/{binding}/{namespace}/{name}")
+}
+
+/// The write's object as one policy wants it; none if it leaves it as it is.
+async fn change(
+    shared: &Shared,
+    invocation: &Invocation<'_>,
+    write: &Attributes,
+    lookups: &Lookups<'_>,
+    versioned_cache: &mut VersionedAttributesCache,
+    failures: &mut Failures,
+) -> Result<Option<Value>, Status> {
+    let (policy, binding) = (invocation.policy, invocation.binding);
+    let mapping = &invocation.mapping;
+    let versioned = versioned_cache
+        .get(&*shared.interfaces, write, mapping.clone())
+        .await?;
+    let namespace = match policy.reads.namespace {
+        true => lookups.own_namespace(write).await?,
+        false => None,
+    };
+    let mut source =
+        ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
+    let params = invocation.params.as_deref();
+    match policy.matches_conditions(&source, params) {
+        Ok(true) => {}
+        Ok(false) => return Ok(None),
+        Err(why) => {
+            failures.add(policy, Some(binding), &why, Reason::Invalid);
+            return Ok(None);
+        }
+    }
+    if !write.reinvocation.wants(PLUGIN, &id(invocation)) || source.object().is_null() {
+        return Ok(None);
+    }
+    for (change, expression) in &policy.mutations {
+        let step = Step {
+            shared,
+            policy,
+            mapping,
+            params,
+        };
+        match step.mutated(*change, expression, &source) {
+            Ok(Some(object)) => source.set_object(object),
+            Ok(None) => {}
+            Err(Failure::OfPolicy(why)) => {
+                failures.add(policy, Some(binding), &why, Reason::Invalid);
+            }
+            Err(Failure::Fatal(status)) => return Err(status),
+        }
+    }
+    let changed = source.object();
+    if Some(changed) == versioned.object(write) {
+        return Ok(None);
+    }
+    let (changed, own) = (changed.clone(), request_mapping(write));
+    let converted = shared.interfaces.convert(changed, mapping, &own).await;
+    converted.map(Some)
+}
+
+/// What all mutations of one invocation have in common.
+struct Step<'s> {
+    shared: &'s Shared,
+    policy: &'s Policy,
+    mapping: &'s ResourceMapping,
+    params: Option<&'s Value>,
+}
+
+impl Step<'_> {
+    /// The object after one mutation; none where that leaves it as it is.
+    fn mutated(
+        &self,
+        change: Change,
+        expression: &Expression,
+        source: &ActivationSource<'_>,
+    ) -> Result<Option<Value>, Failure> {
+        let stated = self.stated(expression, source)?;
+        let mut object = match change {
+            Change::Patch => match patched(source.object(), &stated)? {
+                Some(object) => object,
+                None => return Ok(None),
+            },
+            Change::Configuration => {
+                let interfaces = &self.shared.interfaces;
+                let merged = interfaces.merge(self.mapping, source.object(), stated);
+                merged.map_err(|why| Failure::OfPolicy(format!("error applying patch: {why}")))?
+            }
+        };
+        let unknown = self.shared.interfaces.complete(self.mapping, &mut object);
+        let unknown = unknown.map_err(Failure::Fatal)?;
+        match unknown.is_empty() {
+            true => Ok(Some(object)),
+            false => Err(Failure::Fatal(Status::internal_error(
+                strict_decoding_message(&unknown),
+            ))),
+        }
+    }
+
+    /// What the expression states, as JSON.
+    fn stated(
+        &self,
+        expression: &Expression,
+        source: &ActivationSource<'_>,
+    ) -> Result<Value, Failure> {
+        let activation = self.policy.activation(source, self.params, true);
+        let outcome = expression.evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT));
+        let value = outcome.map_err(|error| Failure::OfPolicy(error.to_string()))?;
+        let value: Evaluated<'_> = value.map_err(Failure::OfPolicy)?;
+        value
+            .check_message_names()
+            .map_err(|why| Failure::OfPolicy(format!("type mismatch: {why}")))?;
+        value.to_json().map_err(|error| {
+            Failure::OfPolicy(format!(
+                "JSONPath valueExpression evaluated to a type that could not marshal to JSON: {error}"
+            ))
+        })
+    }
+}
+
+/// Applies the operations of a patch. A `test` that fails leaves the object as it is.
+fn patched(object: &Value, operations: &Value) -> Result<Option<Value>, Failure> {
+    let patch = JsonPatch::parse(operations.to_string().as_bytes());
+    let patch = patch.map_err(|status| wrong(&status.message))?;
+    match patch.try_apply(object) {
+        Ok(object) => Ok(Some(object)),
+        Err(PatchError::Test(_)) => Ok(None),
+        Err(error) => Err(wrong(&error)),
+    }
+}
+
+fn wrong(why: &dyn Display) -> Failure {
+    Failure::OfPolicy(format!("JSON Patch: {why}"))
+}

@@ -1,0 +1,132 @@
+//! The objects that a binding gives to its policy: one by name, or all that a selector finds.
+
+use std::sync::Arc;
+
+use api_machinery::{LabelSelector, ObjectExt};
+use serde_json::Value;
+
+use super::Shared;
+use crate::interfaces::{GroupVersionKind, ObjectInterfaces, ResourceMapping};
+
+/// The kind of the objects that a policy's bindings may give it.
+#[derive(Clone, Debug)]
+pub(super) struct ParamKind(GroupVersionKind);
+
+/// Where objects of a kind are.
+pub(super) struct ParamResource {
+    mapping: ResourceMapping,
+    is_namespaced: bool,
+}
+
+impl ParamKind {
+    pub fn new(kind: &Value) -> Self {
+        let api_version = kind.text(&["apiVersion"]);
+        let (group, version) = split(api_version);
+        Self(GroupVersionKind {
+            group: group.to_owned().into(),
+            version: version.to_owned().into(),
+            kind: kind.text(&["kind"]).to_owned().into(),
+        })
+    }
+
+    /// # Errors
+    /// Where nothing of the kind is served.
+    pub fn find(&self, interfaces: &dyn ObjectInterfaces) -> Result<ParamResource, String> {
+        let (mapping, is_namespaced) = interfaces.resource_of(&self.0).ok_or_else(|| {
+            let GroupVersionKind {
+                group,
+                version,
+                kind,
+            } = &self.0;
+            format!(
+                "failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'"
+            )
+        })?;
+        Ok(ParamResource {
+            mapping,
+            is_namespaced,
+        })
+    }
+}
+
+fn split(api_version: &str) -> (&str, &str) {
+    api_version.split_once('/').unwrap_or(("", api_version))
+}
+
+impl ParamResource {
+    /// The objects that `paramRef` selects, for a write in a namespace.
+    ///
+    /// # Errors
+    /// Why the binding cannot be used.
+    pub async fn collect(
+        &self,
+        shared: &Shared,
+        reference: &Value,
+        namespace: &str,
+    ) -> Result<Vec<Option<Arc<Value>>>, String> {
+        let namespace = self.namespace(reference, namespace)?;
+        let (group, plural) = (&*self.mapping.group, &*self.mapping.resource);
+        let name = reference.text(&["name"]);
+        let found: Vec<Arc<Value>> = match reference.field(&["selector"]) {
+            _ if !name.is_empty() => {
+                let found = shared.reader.get(group, plural, namespace, name);
+                found.into_iter().collect()
+            }
+            Some(selector) => {
+                let selector = LabelSelector::from_object(Some(selector));
+                let selector = selector.map_err(|error| error.to_string())?;
+                let within = Some(namespace).filter(|_| self.is_namespaced);
+                let mut objects = shared.reader.list(group, plural, within);
+                objects.retain(|object| selector.matches(&object.map(&["metadata", "labels"])));
+                objects.sort_by(|a, b| a.name().cmp(b.name()));
+                objects
+            }
+            None => return Err("one of name or selector must be provided".into()),
+        };
+        if found.is_empty() && reference.text(&["parameterNotFoundAction"]) == "Deny" {
+            return Err(
+                "no params found for policy binding with `Deny` parameterNotFoundAction".into(),
+            );
+        }
+        let mut params = Vec::with_capacity(found.len());
+        for object in found {
+            params.push(Some(self.converted(&*shared.interfaces, object).await?));
+        }
+        Ok(params)
+    }
+
+    /// The namespace to look in; empty for cluster-scoped objects.
+    fn namespace<'n>(&self, reference: &'n Value, writes: &'n str) -> Result<&'n str, String> {
+        match (self.is_namespaced, reference.text(&["namespace"])) {
+            (false, "") => Ok(""),
+            (false, _) => Err(
+                "paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into(),
+            ),
+            (true, "") if writes.is_empty() => Err(
+                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into(),
+            ),
+            (true, "") => Ok(writes),
+            (true, own) => Ok(own),
+        }
+    }
+
+    /// An object as the policy knows its kind: the cache has the stored version.
+    async fn converted(
+        &self,
+        interfaces: &dyn ObjectInterfaces,
+        object: Arc<Value>,
+    ) -> Result<Arc<Value>, String> {
+        let (group, version) = split(object.api_version());
+        if (group, version) == (&*self.mapping.kind.group, &*self.mapping.kind.version) {
+            return Ok(object);
+        }
+        let mut stored = self.mapping.clone();
+        stored.version = version.to_owned().into();
+        stored.kind.version = stored.version.clone();
+        let converted = interfaces.convert(Value::clone(&object), &stored, &self.mapping);
+        converted
+            .await
+            .map(Arc::new)
+            .map_err(|status| status.message)
+    }
+}

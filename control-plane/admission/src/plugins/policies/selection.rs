@@ -1,0 +1,108 @@
+//! Which policies a write concerns, for which of their bindings, and with which objects of parameters.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::Shared;
+use super::hooks::{Binding, Hook};
+use super::params::ParamResource;
+use super::policy::Policy;
+use crate::interfaces::{Attributes, ResourceMapping};
+use crate::plugins::matching::Lookups;
+
+/// A policy that a write concerns, for one binding and one object of parameters.
+pub(super) struct Invocation<'h> {
+    pub policy: &'h Policy,
+    pub binding: &'h Binding,
+    /// The mapping under which the policy matched the write.
+    pub mapping: ResourceMapping,
+    pub params: Option<Arc<Value>>,
+}
+
+/// A policy that cannot be asked, or not for this binding.
+pub(super) struct Misconfigured<'h> {
+    pub policy: &'h Policy,
+    pub binding: Option<&'h Binding>,
+    /// The reason that users see.
+    pub why: String,
+}
+
+pub(super) type Selected<'h> = Result<Invocation<'h>, Misconfigured<'h>>;
+
+/// All that a write concerns, in order.
+pub(super) async fn select<'h>(
+    shared: &Shared,
+    hooks: &'h [Hook],
+    write: &Attributes,
+    lookups: &Lookups<'_>,
+) -> Vec<Selected<'h>> {
+    let mut selected = Vec::new();
+    for hook in hooks {
+        let policy = &*hook.policy;
+        let misconfigured = |why: String| {
+            Err(Misconfigured {
+                policy,
+                binding: None,
+                why: format!("failed to configure policy: {why}"),
+            })
+        };
+        let mapping = match policy.criteria.matches(write, lookups).await {
+            Ok(Some(mapping)) => mapping,
+            Ok(None) => continue,
+            Err(status) => {
+                selected.push(misconfigured(status.message));
+                continue;
+            }
+        };
+        let kind = policy.params.as_ref();
+        let resource = match kind.map(|kind| kind.find(&*shared.interfaces)).transpose() {
+            Ok(resource) => resource,
+            Err(why) => {
+                selected.push(misconfigured(why));
+                continue;
+            }
+        };
+        for binding in &hook.bindings {
+            match params(shared, binding, resource.as_ref(), write, lookups).await {
+                Ok(params) => selected.extend(params.into_iter().map(|params| {
+                    Ok(Invocation {
+                        policy,
+                        binding,
+                        mapping: mapping.clone(),
+                        params,
+                    })
+                })),
+                Err(why) => selected.push(Err(Misconfigured {
+                    policy,
+                    binding: Some(binding),
+                    why: format!("failed to configure binding: {why}"),
+                })),
+            }
+        }
+    }
+    selected
+}
+
+/// The objects of parameters that a binding gives its policy for a write; none at all where the binding does not mean it.
+async fn params(
+    shared: &Shared,
+    binding: &Binding,
+    resource: Option<&ParamResource>,
+    write: &Attributes,
+    lookups: &Lookups<'_>,
+) -> Result<Vec<Option<Arc<Value>>>, String> {
+    if let Some(criteria) = &binding.criteria {
+        let meant = criteria.matches(write, lookups).await;
+        if meant.map_err(|status| status.message)?.is_none() {
+            return Ok(Vec::new());
+        }
+    }
+    match (resource, &binding.params) {
+        (Some(resource), Some(reference)) => {
+            resource.collect(shared, reference, &write.namespace).await
+        }
+        // Expressions get null.
+        _ => Ok(vec![None]),
+    }
+}

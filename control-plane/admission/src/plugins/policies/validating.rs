@@ -1,0 +1,311 @@
+//! Validating policies: each validation that fails is a denial, a warning or an audit annotation, as its binding says.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
+
+use std::collections::BTreeMap;
+
+use api_machinery::{Reason, Status, StatusCause};
+use cel::{Budget, LIMIT_PER_OBJECT, Value as Evaluated};
+use serde_json::{Value, json};
+
+use super::Shared;
+use super::hooks::{Binding, Hook};
+use super::policy::{Policy, Validation};
+use super::selection::{Invocation, Misconfigured, select};
+use crate::interfaces::Attributes;
+use crate::plugins::activation::ActivationSource;
+use crate::plugins::forbid;
+use crate::plugins::matching::Lookups;
+use crate::plugins::versioned_attributes::VersionedAttributesCache;
+use crate::recorder::AuditLevel;
+
+/// Bytes of a message that an expression may make.
+const MAX_MESSAGE: usize = 5 << 10;
+/// Bytes of an audit annotation; more is cut off.
+const MAX_ANNOTATION: usize = 10 << 10;
+
+/// A validation that does not hold, or could not be evaluated.
+#[derive(Clone, Debug)]
+struct Failure {
+    /// Its index among the policy's.
+    index: usize,
+    message: String,
+    reason: String,
+    /// As metrics name it.
+    error_type: &'static str,
+}
+
+impl Failure {
+    fn of_evaluation(message: String) -> Self {
+        Self {
+            index: 0,
+            message,
+            reason: String::new(),
+            error_type: "invalid_error",
+        }
+    }
+}
+
+/// What has been found about a write so far.
+#[derive(Default)]
+struct Findings {
+    /// The first rejection; the others are not shown.
+    denial: Option<(String, String)>,
+    /// The audit annotations of policies, by key. Several bindings may say several things.
+    annotations: BTreeMap<String, Vec<String>>,
+}
+
+impl Findings {
+    fn deny(&mut self, policy: &Policy, binding: Option<&Binding>, message: &str, reason: &str) {
+        if self.denial.is_some() {
+            return;
+        }
+        let with = binding.map_or_else(String::new, |binding| {
+            format!(" with binding '{}'", binding.name)
+        });
+        let name = &policy.name;
+        let message = format!("ValidatingAdmissionPolicy '{name}'{with} denied request: {message}");
+        self.denial = Some((message, reason.to_owned()));
+    }
+
+    fn misconfigured(&mut self, found: &Misconfigured<'_>) {
+        if !found.policy.ignores_failures {
+            self.deny(found.policy, found.binding, &found.why, "");
+        }
+    }
+
+    fn annotate(&mut self, policy: &Policy, key: &str, text: &str) {
+        let text = text.trim();
+        let mut ends = (0..=text.len().min(MAX_ANNOTATION)).rev();
+        let end = ends.find(|end| text.is_char_boundary(*end));
+        let text = &text[..end.unwrap_or_default()];
+        if text.is_empty() {
+            return;
+        }
+        let key = format!("{}/{key}", policy.name);
+        let values = self.annotations.entry(key).or_default();
+        if !values.iter().any(|value| value == text) {
+            values.push(text.to_owned());
+        }
+    }
+}
+
+/// Holds a write against all policies.
+///
+/// # Errors
+/// The first denial.
+pub(super) async fn run(shared: &Shared, hooks: &[Hook], write: &Attributes) -> Result<(), Status> {
+    let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
+    let mut findings = Findings::default();
+    let mut versioned_cache = VersionedAttributesCache::default();
+    for selected in select(shared, hooks, write, &lookups).await {
+        let invocation = match selected {
+            Ok(invocation) => invocation,
+            Err(found) => {
+                findings.misconfigured(&found);
+                continue;
+            }
+        };
+        let mapping = invocation.mapping.clone();
+        let versioned = match versioned_cache
+            .get(&*shared.interfaces, write, mapping)
+            .await
+        {
+            Ok(versioned) => versioned,
+            Err(status) => {
+                let why = "failed to configure binding: failed to convert object version";
+                findings.misconfigured(&Misconfigured {
+                    policy: invocation.policy,
+                    binding: Some(invocation.binding),
+                    why: format!("{why}: {}", status.message),
+                });
+                continue;
+            }
+        };
+        let namespace = match invocation.policy.reads.namespace {
+            true => lookups.own_namespace(write).await?,
+            false => None,
+        };
+        let source =
+            ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
+        evaluate(shared, &invocation, &source, write, &mut findings);
+    }
+    for (key, values) in findings.annotations {
+        let recorder = &write.recorder;
+        recorder.annotate(AuditLevel::Metadata, &key, || values.join(", "));
+    }
+    match findings.denial {
+        Some((message, reason)) => Err(denied(write, message, &reason)),
+        None => Ok(()),
+    }
+}
+
+fn denied(write: &Attributes, message: String, reason: &str) -> Status {
+    let mut status = forbid(write, &message);
+    (status.code, status.reason) = match reason {
+        "Forbidden" => (403, Reason::Forbidden),
+        "Unauthorized" => (401, Reason::Unauthorized),
+        "RequestEntityTooLarge" => (413, Reason::RequestEntityTooLarge),
+        _ => (422, Reason::Invalid),
+    };
+    status.with_cause(StatusCause {
+        message,
+        ..StatusCause::default()
+    })
+}
+
+/// Evaluates a policy for one of its bindings and one object of parameters.
+fn evaluate(
+    shared: &Shared,
+    invocation: &Invocation<'_>,
+    source: &ActivationSource<'_>,
+    write: &Attributes,
+    findings: &mut Findings,
+) {
+    let (policy, params) = (invocation.policy, invocation.params.as_deref());
+    let failures = match policy.matches_conditions(source, params) {
+        Ok(false) => return,
+        Ok(true) => failures(policy, source, params),
+        Err(why) => Err(why),
+    };
+    let is_evaluated = failures.is_ok();
+    let failures = failures.unwrap_or_else(|why| match policy.ignores_failures {
+        true => Vec::new(),
+        false => vec![Failure::of_evaluation(why)],
+    });
+    for failure in failures {
+        act(shared, invocation, &failure, write, findings);
+    }
+    if is_evaluated {
+        annotate(invocation, source, findings);
+    }
+}
+
+/// Does what the binding says about a failure.
+fn act(
+    shared: &Shared,
+    invocation: &Invocation<'_>,
+    failure: &Failure,
+    write: &Attributes,
+    findings: &mut Findings,
+) {
+    let Failure {
+        index,
+        message,
+        reason,
+        error_type,
+    } = failure;
+    let (policy, binding) = (invocation.policy, invocation.binding);
+    let count = |action| {
+        let metrics = &shared.metrics;
+        metrics.enforced(&policy.name, &binding.name, error_type, action);
+    };
+    if binding.actions.deny {
+        count("deny");
+        findings.deny(policy, Some(binding), message, reason);
+    }
+    if binding.actions.audit {
+        count("audit");
+        let key = "validation.policy.admission.k8s.io/validation_failure";
+        write.recorder.annotate(AuditLevel::Metadata, key, || {
+            let failure = json!({
+                "message": message, "policy": policy.name, "binding": binding.name,
+                "expressionIndex": index, "validationActions": binding.action_names,
+            });
+            Value::from(vec![failure]).to_string()
+        });
+    }
+    if binding.actions.warn {
+        count("warn");
+        write.recorder.warn(format!(
+            "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {message}",
+            policy.name, binding.name
+        ));
+    }
+}
+
+/// The validations that fail.
+///
+/// # Errors
+/// Where all of them together cost too much.
+fn failures(
+    policy: &Policy,
+    source: &ActivationSource<'_>,
+    params: Option<&Value>,
+) -> Result<Vec<Failure>, String> {
+    let activation = policy.activation(source, params, true);
+    let mut budget = Budget::new(LIMIT_PER_OBJECT);
+    let mut found = Vec::new();
+    for (index, validation) in policy.validations.iter().enumerate() {
+        let outcome = validation.test.evaluate(&activation, &mut budget);
+        match outcome.map_err(|error| error.to_string())? {
+            Ok(value) if value.as_bool() == Some(true) => {}
+            Ok(_) => found.push((index, None)),
+            Err(_) if policy.ignores_failures => {}
+            Err(why) => found.push((index, Some(why))),
+        }
+    }
+    let failures = found.into_iter().map(|(index, why)| {
+        let validation = &policy.validations[index];
+        match why {
+            Some(message) => Failure {
+                index,
+                ..Failure::of_evaluation(message)
+            },
+            None => Failure {
+                index,
+                message: message(policy, validation, source, params, &mut budget),
+                reason: validation.reason.clone(),
+                error_type: "no_error",
+            },
+        }
+    });
+    Ok(failures.collect())
+}
+
+/// What is said when a validation does not hold: what its expression makes of the write, else its text, else the expression.
+fn message(
+    policy: &Policy,
+    validation: &Validation,
+    source: &ActivationSource<'_>,
+    params: Option<&Value>,
+    budget: &mut Budget,
+) -> String {
+    if let Some(expression) = &validation.message_expression {
+        let activation = policy.activation(source, params, false);
+        if let Ok(Ok(value)) = expression.evaluate(&activation, budget) {
+            let text = value.as_str().unwrap_or_default().trim();
+            if !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n') {
+                return text.to_owned();
+            }
+        }
+    }
+    match validation.message.is_empty() {
+        true => format!("failed expression: {}", validation.test.text.trim()),
+        false => validation.message.clone(),
+    }
+}
+
+/// Evaluates the policy's audit annotations.
+fn annotate(invocation: &Invocation<'_>, source: &ActivationSource<'_>, findings: &mut Findings) {
+    let policy = invocation.policy;
+    if policy.annotations.is_empty() {
+        return;
+    }
+    let activation = policy.activation(source, invocation.params.as_deref(), true);
+    let mut budget = Budget::new(LIMIT_PER_OBJECT);
+    for annotation in &policy.annotations {
+        let why = match annotation.value.evaluate(&activation, &mut budget) {
+            Ok(Ok(Evaluated::String(text))) => {
+                findings.annotate(policy, &annotation.key, &text);
+                continue;
+            }
+            Ok(Ok(_)) => continue,
+            Ok(Err(why)) => why,
+            Err(error) => error.to_string(),
+        };
+        if !policy.ignores_failures {
+            findings.deny(policy, Some(invocation.binding), &why, "");
+        }
+    }
+}

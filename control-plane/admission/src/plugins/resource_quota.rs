@@ -1,0 +1,231 @@
+//! ResourceQuota: what a namespace's quotas still allow is counted when an object is written.
+//!
+//! The count stands in each quota's status and changes in the same transaction as the object: two servers never hand out the
+//! same remainder, and a write that fails has used nothing. Who reads a quota, and then counts objects that are at least as
+//! new, counts right: whatever was made since has changed the quota.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/resourcequota`.
+
+mod controller;
+mod count;
+mod scope;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::{ObjectExt, Quantity, Status};
+use async_trait::async_trait;
+use component_helpers::resource::{ResourceList, add, quantities};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+use super::forbid;
+use crate::interfaces::{Admission, Attributes, CommitPlan, CompanionWrite, Operation};
+
+pub use controller::run_quota_controller;
+
+/// Namespaces that are counted at the same time; the lock only spares conflicts, the write decides.
+const LOCKS: usize = 64;
+/// Never counted, as upstream.
+const IGNORED: [(&str, &str); 3] = [
+    ("", "events"),
+    ("events.k8s.io", "events"),
+    ("", "bindings"),
+];
+
+pub(super) struct ResourceQuota {
+    reader: Arc<dyn ObjectReader>,
+    locks: Box<[Arc<Mutex<()>>]>,
+    hasher: RandomState,
+}
+
+impl ResourceQuota {
+    pub(super) fn new(reader: Arc<dyn ObjectReader>) -> Self {
+        let locks = std::iter::repeat_with(Arc::default).take(LOCKS).collect();
+        Self {
+            reader,
+            locks,
+            hasher: RandomState::new(),
+        }
+    }
+
+    /// Waits until the caches hold every write, and everything that the quotas count.
+    async fn catch_up(&self) -> Result<(), Status> {
+        let latest = self.reader.get_latest("", "resourcequotas", "", "");
+        latest.await.map(drop)
+    }
+
+    /// What the quota's usage becomes; none if the write does not change it.
+    async fn check(
+        &self,
+        attributes: &Attributes,
+        object: &Value,
+        quota: &Value,
+    ) -> Result<Option<ResourceList>, Status> {
+        let (group, resource) = (attributes.group.as_str(), attributes.resource.as_str());
+        let hard = quantities(quota.field(&["spec", "hard"]));
+        let counts = |name: &String| usage::counts(group, resource, name);
+        let tracked: Vec<&String> = hard.keys().filter(|name| counts(name)).collect();
+        if tracked.is_empty() {
+            return Ok(None);
+        }
+        let matches = scope::matches(quota, group, resource, object);
+        if matches
+            && (group, resource) == ("", "pods")
+            && let Some(missing) = usage::missing_requests(object, &tracked)
+        {
+            return Err(forbid(
+                attributes,
+                format!("failed quota: {}: {missing}", quota.name()),
+            ));
+        }
+        let of = |object: &Value| match scope::matches(quota, group, resource, object) {
+            true => usage::of(group, resource, object),
+            false => ResourceList::new(),
+        };
+        let mut delta = of(object);
+        for (name, amount) in attributes.old.as_deref().map(of).unwrap_or_default() {
+            let new = delta.get(&name).copied().unwrap_or(Quantity::ZERO);
+            delta.insert(name, new - amount);
+        }
+        delta.retain(|name, amount| hard.contains_key(name) && !amount.is_zero());
+        if delta.is_empty() {
+            return Ok(None);
+        }
+        let used = quantities(quota.field(&["status", "used"]));
+        if hard.keys().all(|name| used.contains_key(name))
+            && let Ok(used) = exceed(quota, &hard, used, &delta)
+        {
+            return Ok(Some(used));
+        }
+        // Not counted yet, or counted before something went away: recount before refusing.
+        self.catch_up().await?;
+        let used = count::usage(&*self.reader, quota);
+        exceed(quota, &hard, used, &delta)
+            .map(Some)
+            .map_err(|reason| forbid(attributes, reason))
+    }
+}
+
+/// The new usage, or the message about what does not fit.
+fn exceed(
+    quota: &Value,
+    hard: &ResourceList,
+    mut used: ResourceList,
+    delta: &ResourceList,
+) -> Result<ResourceList, String> {
+    let before = used.clone();
+    add(&mut used, delta);
+    let over: Vec<&String> = delta
+        .iter()
+        .filter(|(name, amount)| amount.sign() > 0 && used.get(*name) > hard.get(*name))
+        .map(|(name, _)| name)
+        .collect();
+    if over.is_empty() {
+        // What was not counted in cannot be given back.
+        used.values_mut()
+            .for_each(|amount| *amount = (*amount).max(Quantity::ZERO));
+        return Ok(used);
+    }
+    let show = |list: &ResourceList| {
+        let amount = |name: &&String| list.get(*name).copied().unwrap_or(Quantity::ZERO);
+        over.iter()
+            .map(|name| format!("{name}={}", amount(name)))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    Err(format!(
+        "exceeded quota: {}, requested: {}, used: {}, limited: {}",
+        quota.name(),
+        show(delta),
+        show(&before),
+        show(hard)
+    ))
+}
+
+/// What counts of a claim's status: the capacity that a resizer has allocated, and the classes between which the volume goes.
+fn counted_status(claim: Option<&Value>) -> [Option<&Value>; 3] {
+    const PATHS: [&[&str]; 3] = [
+        &["status", "allocatedResources"],
+        &["status", "currentVolumeAttributesClassName"],
+        &["status", "modifyVolumeStatus"],
+    ];
+    PATHS.map(|path| claim.and_then(|claim| claim.field(path)))
+}
+
+fn to_value(list: &ResourceList) -> Value {
+    list.iter()
+        .map(|(name, amount)| (name.clone(), json!(amount.to_string())))
+        .collect::<serde_json::Map<_, _>>()
+        .into()
+}
+
+#[async_trait]
+impl Admission for ResourceQuota {
+    fn name(&self) -> &'static str {
+        "ResourceQuota"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        let resource = (attributes.group.as_str(), attributes.resource.as_str());
+        if attributes.namespace.is_empty()
+            || IGNORED.contains(&resource)
+            || attributes.group.ends_with("authorization.k8s.io")
+        {
+            return false;
+        }
+        match (attributes.operation, attributes.subresource.as_str()) {
+            (Operation::Create, "") => true,
+            (Operation::Update, "resize") => resource == ("", "pods"),
+            (Operation::Update, "") if resource == ("", "pods") => {
+                // Nothing else that counts can change in a running pod.
+                let deadline = |pod: Option<&Value>| {
+                    pod.and_then(|p| p.number(&["spec", "activeDeadlineSeconds"]))
+                        .is_some()
+                };
+                deadline(attributes.object.as_ref()) != deadline(attributes.old.as_deref())
+            }
+            (Operation::Update, "") => {
+                matches!(resource, ("", "services" | "persistentvolumeclaims"))
+            }
+            (Operation::Update, "status") => {
+                resource == ("", "persistentvolumeclaims")
+                    && counted_status(attributes.object.as_ref())
+                        != counted_status(attributes.old.as_deref())
+            }
+            _ => false,
+        }
+    }
+
+    async fn plan_commit(&self, attributes: &Attributes) -> Result<CommitPlan, Status> {
+        let namespace = Some(attributes.namespace.as_str());
+        let quotas = || self.reader.list("", "resourcequotas", namespace);
+        let Some(object) = attributes.object.as_ref().filter(|_| !quotas().is_empty()) else {
+            return Ok(CommitPlan::default());
+        };
+        let mut plan = CommitPlan::default();
+        if !attributes.dry_run {
+            let lock = self.hasher.hash_one(&attributes.namespace) as usize % LOCKS;
+            plan.lock = Some(self.locks[lock].clone().lock_owned().await);
+        }
+        self.catch_up().await?;
+        for quota in quotas() {
+            let Some(used) = self.check(attributes, object, &quota).await? else {
+                continue;
+            };
+            let mut changed = Value::clone(&quota);
+            changed["status"]["hard"] = changed["spec"]["hard"].clone();
+            changed["status"]["used"] = to_value(&used);
+            plan.companions.push(CompanionWrite {
+                group: "",
+                resource: "resourcequotas",
+                object: changed,
+            });
+        }
+        Ok(plan)
+    }
+}

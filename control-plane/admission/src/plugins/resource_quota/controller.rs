@@ -1,0 +1,205 @@
+//! Gives back what is no longer used: the resource quota controller. Runs where the leader runs.
+//!
+//! What is made and changed is counted as it is written. This recounts a namespace when something in it has gone or ended,
+//! when a quota has changed, and all of them now and then.
+//!
+//! Upstream: `pkg/controller/resourcequota`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_client::{Client, ObjectReader, RawEvent, User, Verb};
+use api_machinery::{ObjectExt, Status, parse_stored, scan};
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use serde_json::Value;
+use tokio::time::MissedTickBehavior;
+use tokio_stream::StreamMap;
+
+use super::count::{MEASURED, counted, quota_status};
+
+const QUOTAS: &str = "resourcequotas";
+/// Recounts everything this often, as upstream.
+const RESYNC: Duration = Duration::from_secs(300);
+/// After this, a quota that changed while it was counted is counted again, and a resource that was not served is looked for.
+const RETRY: Duration = Duration::from_secs(1);
+/// Events that are taken together.
+const BATCH: usize = 1024;
+
+/// By group and plural: the namespaces in which something may have been freed.
+type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
+
+/// Watches what quotas count and corrects their status. Ends only when it is dropped.
+///
+/// # Errors
+/// When a watch cannot be started.
+pub async fn run_quota_controller(
+    client: Client,
+    reader: Arc<dyn ObjectReader>,
+) -> Result<(), Status> {
+    let client = client.as_user(User::controller("resourcequota-controller"));
+    let mut watches = Watches::new();
+    for plural in MEASURED {
+        watches.insert(
+            (String::new(), plural.to_owned()),
+            watch(&client, "", plural)?,
+        );
+    }
+    let mut resync = tokio::time::interval(RESYNC);
+    let mut missed = BTreeSet::new();
+    let mut unserved = false;
+    let mut retry = tokio::time::interval(RETRY);
+    retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        // An empty namespace stands for all.
+        let (namespaces, quotas_changed) = tokio::select! {
+            batch = next_batch(&mut watches) => {
+                let changed = batch.iter().any(|((_, plural), _)| plural == QUOTAS);
+                (batch.into_iter().map(|(_, namespace)| namespace).collect(), changed)
+            }
+            _ = resync.tick() => (BTreeSet::from([String::new()]), true),
+            _ = retry.tick(), if unserved || !missed.is_empty() => (std::mem::take(&mut missed), unserved),
+        };
+        if quotas_changed {
+            unserved = !watch_counted(&client, &*reader, &mut watches);
+        }
+        let quotas = match namespaces.contains("") {
+            true => reader.list("", QUOTAS, None),
+            false => namespaces
+                .iter()
+                .flat_map(|n| reader.list("", QUOTAS, Some(n)))
+                .collect(),
+        };
+        for quota in quotas {
+            if !correct(&client, &*reader, &quota).await {
+                missed.insert(quota.namespace().to_owned());
+            }
+        }
+    }
+}
+
+async fn next_batch(watches: &mut Watches) -> Vec<((String, String), String)> {
+    match watches.ready_chunks(BATCH).next().await {
+        Some(batch) => batch,
+        // The server is stopping.
+        None => std::future::pending().await,
+    }
+}
+
+fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static, String>, Status> {
+    let events = client.backend().watch(group, plural)?;
+    let plural = if group.is_empty() { plural } else { "" }.to_owned();
+    Ok(events
+        .filter_map(move |event| std::future::ready(touched(&plural, &event)))
+        .boxed())
+}
+
+/// Watches what quotas count now, and nothing else. False while a resource is not served: its CRD may come later.
+fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watches) -> bool {
+    let quotas = reader.list("", QUOTAS, None);
+    let mut wanted: BTreeSet<_> = quotas.iter().flat_map(|quota| counted(quota)).collect();
+    wanted.extend(MEASURED.map(|plural| (String::new(), plural.to_owned())));
+    let needless: Vec<_> = watches
+        .keys()
+        .filter(|r| !wanted.contains(*r))
+        .cloned()
+        .collect();
+    for resource in needless {
+        watches.remove(&resource);
+    }
+    wanted.retain(|resource| !watches.contains_key(resource));
+    let mut all_served = true;
+    for (group, plural) in wanted {
+        match watch(client, &group, &plural) {
+            Ok(events) => drop(watches.insert((group, plural), events)),
+            Err(_) => all_served = false,
+        }
+    }
+    all_served
+}
+
+/// The namespace in which an event may have freed something; empty for all.
+fn touched(plural: &str, event: &RawEvent) -> Option<String> {
+    let (json, gone) = match event {
+        RawEvent::Deleted { json } => (json, true),
+        RawEvent::Applied { json } => (json, false),
+        // Objects may have gone while nobody watched.
+        RawEvent::Synced => return Some(String::new()),
+        RawEvent::Restarted => return None,
+    };
+    // Most events are changes of objects that go on; a look at the text spares parsing them.
+    let relevant = match plural {
+        _ if gone => true,
+        "resourcequotas" => true,
+        "pods" => has_any(json, &["\"Succeeded\"", "\"Failed\"", "\"PodResize"]),
+        "persistentvolumeclaims" => has_any(
+            json,
+            &["\"allocatedResources", "olumeAttributesClassName\""],
+        ),
+        _ => false,
+    };
+    if !relevant {
+        return None;
+    }
+    // Its usage changes with every object that is made: that was counted.
+    if plural == "resourcequotas" && !gone && is_counted(&parse_stored(json)?) {
+        return None;
+    }
+    scan::metadata_text(json, "namespace").map(String::from)
+}
+
+/// Whether a quota's status is about what its spec limits.
+fn is_counted(quota: &Value) -> bool {
+    let hard = quota.field(&["spec", "hard"]).and_then(Value::as_object);
+    let used = quota.field(&["status", "used"]);
+    quota["status"]["hard"] == quota["spec"]["hard"]
+        && hard.is_none_or(|hard| {
+            hard.keys()
+                .all(|name| used.is_some_and(|used| used.get(name).is_some()))
+        })
+}
+
+fn has_any(json: &[u8], texts: &[&str]) -> bool {
+    let mut texts = texts.iter();
+    texts.any(|text| memchr::memmem::find(json, text.as_bytes()).is_some())
+}
+
+/// Writes what the quota's status should be; false if it must be counted again.
+async fn correct(client: &Client, reader: &dyn ObjectReader, quota: &Value) -> bool {
+    // What is counted must be at least as new as the quota: what was made with it must be among it.
+    if reader
+        .get_latest("", "resourcequotas", "", "")
+        .await
+        .is_err()
+    {
+        return false;
+    }
+    let Some(status) = quota_status(reader, quota) else {
+        return true;
+    };
+    let mut quota = quota.clone();
+    quota["status"] = status;
+    let path = format!(
+        "/api/v1/namespaces/{}/resourcequotas/{}/status",
+        quota.namespace(),
+        quota.name()
+    );
+    match client
+        .raw(
+            Verb::Put,
+            path,
+            "application/json",
+            Bytes::from(quota.to_string()),
+        )
+        .await
+    {
+        Err(status) if status.is_conflict() => false,
+        Err(status) if !status.is_not_found() => {
+            tracing::warn!(%status, quota = quota.name(), "failed to update ResourceQuota usage");
+            true
+        }
+        _ => true,
+    }
+}

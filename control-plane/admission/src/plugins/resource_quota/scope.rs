@@ -1,0 +1,87 @@
+//! Scopes: which pods (and claims) a quota is about.
+
+use api_machinery::ObjectExt;
+use component_helpers::{Operator, QosClass, pod_qos};
+use serde_json::{Value, json};
+
+/// Whether an object falls under all scopes of a quota. Scopes select pods, and claims by volume attributes class;
+/// a quota with others matches nothing else.
+pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value) -> bool {
+    let plain = quota
+        .list(&["spec", "scopes"])
+        .iter()
+        .map(|s| json!({"scopeName": s, "operator": "Exists"}));
+    let selected = quota
+        .list(&["spec", "scopeSelector", "matchExpressions"])
+        .iter()
+        .cloned();
+    plain.chain(selected).all(|scope| match (group, resource) {
+        ("", "pods") => pod_matches(&scope, object),
+        ("", "persistentvolumeclaims") => {
+            scope.text(&["scopeName"]) == "VolumeAttributesClass" && claim_selected(&scope, object)
+        }
+        _ => false,
+    })
+}
+
+fn pod_matches(scope: &Value, pod: &Value) -> bool {
+    let terminating = pod
+        .number(&["spec", "activeDeadlineSeconds"])
+        .is_some_and(|s| s >= 0);
+    match scope.text(&["scopeName"]) {
+        "Terminating" => terminating,
+        "NotTerminating" => !terminating,
+        "BestEffort" => is_best_effort(pod),
+        "NotBestEffort" => !is_best_effort(pod),
+        "PriorityClass" => selects(scope, pod.text(&["spec", "priorityClassName"])),
+        "CrossNamespacePodAffinity" => has_cross_namespace_affinity(pod),
+        _ => false,
+    }
+}
+
+/// A claim that goes from one class to another counts for both.
+fn claim_selected(scope: &Value, claim: &Value) -> bool {
+    let classes = [
+        &["spec", "volumeAttributesClassName"][..],
+        &["status", "currentVolumeAttributesClassName"],
+        &[
+            "status",
+            "modifyVolumeStatus",
+            "targetVolumeAttributesClassName",
+        ],
+    ]
+    .map(|path| claim.text(path));
+    match classes.iter().all(|class| class.is_empty()) {
+        true => selects(scope, ""),
+        false => classes
+            .iter()
+            .any(|class| !class.is_empty() && selects(scope, class)),
+    }
+}
+
+fn selects(scope: &Value, value: &str) -> bool {
+    let value = Some(value).filter(|value| !value.is_empty());
+    let values = scope.list(&["values"]).iter().filter_map(Value::as_str);
+    Operator::of_label_selector(scope.text(&["operator"])).is_some_and(|o| o.matches(value, values))
+}
+
+fn is_best_effort(pod: &Value) -> bool {
+    pod_qos(pod) == QosClass::BestEffort
+}
+
+fn has_cross_namespace_affinity(pod: &Value) -> bool {
+    let crosses = |term: &Value| {
+        !term.list(&["namespaces"]).is_empty() || !term["namespaceSelector"].is_null()
+    };
+    ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
+        let affinity = &pod["spec"]["affinity"][kind];
+        affinity
+            .list(&["requiredDuringSchedulingIgnoredDuringExecution"])
+            .iter()
+            .any(crosses)
+            || affinity
+                .list(&["preferredDuringSchedulingIgnoredDuringExecution"])
+                .iter()
+                .any(|weighted| crosses(&weighted["podAffinityTerm"]))
+    })
+}

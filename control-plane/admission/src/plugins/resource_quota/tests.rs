@@ -1,0 +1,155 @@
+//! What a quota says to a write, and what becomes of its status: objects in, a message or the new usage out.
+
+use api_client::fake::Objects;
+use auth::UserInfo;
+
+use super::*;
+
+fn quota(hard: Value, used: Value) -> Value {
+    json!({
+        "metadata": {"namespace": "a", "name": "q"},
+        "spec": {"hard": hard},
+        "status": {"hard": hard, "used": used},
+    })
+}
+
+fn pod(name: &str, cpu: Option<&str>) -> Value {
+    let requests = cpu.map(|cpu| json!({"requests": {"cpu": cpu}}));
+    json!({
+        "metadata": {"namespace": "a", "name": name},
+        "spec": {"containers": [{"name": "c", "resources": requests.unwrap_or(json!({}))}]},
+    })
+}
+
+/// The usage that is written along with an object, or why it is refused.
+async fn plan_commit(
+    objects: &Arc<Objects>,
+    resource: &str,
+    object: Value,
+) -> Result<Value, String> {
+    let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
+    let attributes = Attributes {
+        operation: Operation::Create,
+        group: group.into(),
+        version: "v1".into(),
+        resource: resource.into(),
+        subresource: String::new(),
+        namespace: "a".into(),
+        name: object.name().into(),
+        object: Some(object),
+        old: None,
+        user: Arc::new(UserInfo::default()),
+        dry_run: false,
+        ..Attributes::default()
+    };
+    let plugin = ResourceQuota::new(objects.clone());
+    assert!(plugin.handles(&attributes));
+    let plan = plugin
+        .plan_commit(&attributes)
+        .await
+        .map_err(|s| s.message)?;
+    let status = plan.companions.first().map(|write| &write.object["status"]);
+    Ok(status.map_or(Value::Null, |status| status["used"].clone()))
+}
+
+#[tokio::test]
+async fn quotas_are_counted() {
+    let objects = Arc::new(Objects::default());
+    let pods = async |pod| plan_commit(&objects, "pods", pod).await;
+    assert_eq!(pods(pod("p", None)).await, Ok(Value::Null), "no quota");
+    let hard = json!({"pods": "1", "requests.cpu": "1"});
+    objects.put("", "resourcequotas", quota(hard.clone(), json!({})));
+    let rejection = "pods \"p\" is forbidden: failed quota: q: must specify requests.cpu for: c";
+    assert_eq!(pods(pod("p", None)).await, Err(rejection.into()));
+    let used = json!({"pods": "1", "requests.cpu": "500m"});
+    assert_eq!(pods(pod("p", Some("500m"))).await, Ok(used.clone()));
+    let rejection = "pods \"p\" is forbidden: exceeded quota: q, requested: requests.cpu=1500m, used: requests.cpu=0, limited: requests.cpu=1";
+    assert_eq!(pods(pod("p", Some("1500m"))).await, Err(rejection.into()));
+
+    objects.put("", "pods", pod("other", Some("500m")));
+    objects.put("", "resourcequotas", quota(hard, used));
+    let rejection = "pods \"p\" is forbidden: exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1";
+    assert_eq!(pods(pod("p", Some("100m"))).await, Err(rejection.into()));
+    objects.remove("", "pods", "a", "other");
+    let used = json!({"pods": "1", "requests.cpu": "100m"});
+    assert_eq!(pods(pod("p", Some("100m"))).await, Ok(used), "recounted");
+
+    let none = quota(json!({"count/deployments.apps": "0"}), json!({}));
+    objects.put("", "resourcequotas", none);
+    let rejection = "deployments.apps \"d\" is forbidden: exceeded quota: q, requested: count/deployments.apps=1, used: count/deployments.apps=0, limited: count/deployments.apps=0";
+    let deployment = json!({"metadata": {"namespace": "a", "name": "d"}});
+    assert_eq!(
+        plan_commit(&objects, "deployments.apps", deployment).await,
+        Err(rejection.into())
+    );
+}
+
+/// A resizer allocates capacity before the claim has it.
+#[test]
+fn what_a_resizer_takes_counts() {
+    let handles = |field: &str, value: Value| {
+        let attributes = Attributes {
+            operation: Operation::Update,
+            resource: "persistentvolumeclaims".into(),
+            subresource: "status".into(),
+            namespace: "a".into(),
+            object: Some(json!({"status": {field: value}})),
+            old: Some(Arc::new(json!({"status": {"phase": "Bound"}}))),
+            ..Attributes::default()
+        };
+        ResourceQuota::new(Arc::new(Objects::default())).handles(&attributes)
+    };
+    assert!(handles("allocatedResources", json!({"storage": "2Gi"})));
+    assert!(handles("currentVolumeAttributesClassName", json!("gold")));
+    assert!(!handles("conditions", json!([])));
+}
+
+#[test]
+fn scopes_select_pods_and_claims() {
+    let check = |scope: Value, resource: &str, object: Value, expect: bool| {
+        let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [scope]}}});
+        let found = scope::matches(&quota, "", resource, &object);
+        assert_eq!(found, expect, "{quota} {object}");
+    };
+    let scope = |name: &str| json!({"scopeName": name, "operator": "Exists"});
+    let pods = |name: &str, spec: Value, expect: bool| {
+        check(scope(name), "pods", json!({"spec": spec}), expect);
+    };
+    let deadline = json!({"activeDeadlineSeconds": 5});
+    pods("Terminating", deadline.clone(), true);
+    pods("Terminating", json!({}), false);
+    pods("NotTerminating", deadline, false);
+    pods("NotTerminating", json!({}), true);
+    let asking = json!({"containers": [{"resources": {"requests": {"cpu": "1"}}}]});
+    pods("BestEffort", asking.clone(), false);
+    pods("BestEffort", json!({"containers": [{}]}), true);
+    pods("NotBestEffort", asking, true);
+    pods("NotBestEffort", json!({"containers": [{}]}), false);
+    let affinity = |term: Value| json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let across = affinity(json!({"namespaceSelector": {}}));
+    pods("CrossNamespacePodAffinity", across, true);
+    pods("CrossNamespacePodAffinity", affinity(json!({})), false);
+    // A quota with a scope is about nothing else.
+    check(scope("Terminating"), "services", json!({}), false);
+
+    let selects = |operator: &str, class: &str, expect: bool| {
+        let of = |name: &str| json!({"scopeName": name, "operator": operator, "values": ["high", "higher"]});
+        let pod = json!({"spec": {"priorityClassName": class}});
+        check(of("PriorityClass"), "pods", pod, expect);
+        let claim = json!({"spec": {"volumeAttributesClassName": class}});
+        let classes = of("VolumeAttributesClass");
+        check(classes.clone(), "persistentvolumeclaims", claim, expect);
+        let claim = json!({"status": {"currentVolumeAttributesClassName": class}});
+        check(classes, "persistentvolumeclaims", claim, expect);
+    };
+    for (operator, high, low, none) in [
+        ("In", true, false, false),
+        ("NotIn", false, true, true),
+        ("Exists", true, true, false),
+        ("DoesNotExist", false, false, true),
+    ] {
+        selects(operator, "high", high);
+        selects(operator, "low", low);
+        selects(operator, "", none);
+    }
+}

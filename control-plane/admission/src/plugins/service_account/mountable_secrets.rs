@@ -1,0 +1,78 @@
+//! `kubernetes.io/enforce-mountable-secrets`: pods of such a service account use only the Secrets that it lists.
+
+use api_machinery::{ObjectExt, Reference, Referent};
+use serde_json::Value;
+
+use api_machinery::pod_references;
+
+const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
+/// What Go reads as `true`.
+const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
+const EPHEMERAL: &str = "ephemeralContainers";
+/// Lists of containers, and what upstream calls their elements.
+const CONTAINERS: [(&str, &str); 3] = [
+    ("initContainers", "init container"),
+    ("containers", "container"),
+    (EPHEMERAL, "ephemeral container"),
+];
+
+/// What is looked at in a pod.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Whole,
+    /// The rest was looked at when the pod was created.
+    EphemeralContainers,
+}
+
+/// # Errors
+/// The message about the first Secret that the account does not list.
+pub(super) fn check(account: &Value, pod: &Value, part: Part) -> Result<(), String> {
+    let annotation = account.text(&["metadata", "annotations", ANNOTATION]);
+    if !TRUE.contains(&annotation) {
+        return Ok(());
+    }
+    let mut rejection = None;
+    pod_references(Referent::Secret).any(pod, &mut |secret| {
+        let is_ephemeral = secret.path_steps().any(|(field, _)| field == EPHEMERAL);
+        if part == Part::Whole || is_ephemeral {
+            rejection = refuse(account, pod, &secret);
+        }
+        rejection.is_some()
+    });
+    rejection.map_or(Ok(()), Err)
+}
+
+fn refuse(account: &Value, pod: &Value, secret: &Reference<'_, '_>) -> Option<String> {
+    let (wanted, by) = (secret.name, account.name());
+    let lists = |field: &str| {
+        let mut listed = account.list(&[field]).iter();
+        listed.any(|s| s.text(&["name"]) == wanted)
+    };
+    let within = |list: &str| {
+        let mut steps = secret.path_steps();
+        steps.find_map(|(field, value)| (field == list).then(|| value.text(&["name"])))
+    };
+    if within("imagePullSecrets").is_some() {
+        if lists("imagePullSecrets") {
+            return None;
+        }
+        let mut secrets = pod.list(&["spec", "imagePullSecrets"]).iter();
+        let index = secrets.position(|s| s.text(&["name"]) == wanted)?;
+        return Some(format!(
+            "imagePullSecrets[{index}].name=\"{wanted}\" is not allowed because service account {by} does not reference \
+             that imagePullSecret"
+        ));
+    }
+    if lists("secrets") {
+        return None;
+    }
+    let container = CONTAINERS.iter().find_map(|(list, called)| {
+        let name = within(list)?;
+        let variable = within("env").map_or("envFrom".into(), |name| format!("envVar {name}"));
+        Some(format!("{called} {name} with {variable} referencing"))
+    });
+    let location = container.unwrap_or_else(|| "volume with".into());
+    Some(format!(
+        "{location} secret.secretName=\"{wanted}\" is not allowed because service account {by} does not reference that secret"
+    ))
+}

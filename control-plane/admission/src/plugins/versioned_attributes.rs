@@ -1,0 +1,129 @@
+//! A write's objects in the version that a webhook or a policy matched, converted once per version.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/conversion.go`.
+
+use std::sync::{Arc, OnceLock};
+
+use api_machinery::Status;
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::matching::request_mapping;
+use crate::interfaces::{Attributes, ObjectInterfaces, ResourceMapping};
+
+/// The new and the old object in one version.
+pub(crate) struct VersionedAttributes {
+    pub mapping: ResourceMapping,
+    /// None where they are as the write has them.
+    converted: Option<Converted>,
+    serialized: OnceLock<Serialized>,
+}
+
+/// Both objects in another version than the write's own.
+pub(crate) struct Converted {
+    pub object: Option<Value>,
+    pub old: Option<Value>,
+}
+
+/// Both objects as JSON; `null` for none.
+pub(crate) struct Serialized {
+    pub object: Box<RawValue>,
+    pub old: Box<RawValue>,
+}
+
+impl VersionedAttributes {
+    pub fn new(mapping: ResourceMapping, converted: Option<Converted>) -> Self {
+        Self {
+            mapping,
+            converted,
+            serialized: OnceLock::new(),
+        }
+    }
+
+    /// # Errors
+    /// When an object cannot be converted.
+    async fn of(
+        interfaces: &dyn ObjectInterfaces,
+        write: &Attributes,
+        mapping: ResourceMapping,
+    ) -> Result<Self, Status> {
+        let own = request_mapping(write);
+        let converted = match own.kind == mapping.kind {
+            true => None,
+            false => Some(Converted {
+                object: converted(interfaces, write.object.as_ref(), &own, &mapping).await?,
+                old: converted(interfaces, write.old.as_deref(), &own, &mapping).await?,
+            }),
+        };
+        Ok(Self::new(mapping, converted))
+    }
+
+    /// The new object of the write that this was made of.
+    pub fn object<'w>(&'w self, write: &'w Attributes) -> Option<&'w Value> {
+        match &self.converted {
+            Some(converted) => converted.object.as_ref(),
+            None => write.object.as_ref(),
+        }
+    }
+
+    /// The object before.
+    pub fn old<'w>(&'w self, write: &'w Attributes) -> Option<&'w Value> {
+        match &self.converted {
+            Some(converted) => converted.old.as_ref(),
+            None => write.old.as_deref(),
+        }
+    }
+
+    /// Both as JSON, written down when it is first asked for.
+    pub fn serialized(&self, write: &Attributes) -> &Serialized {
+        let raw = |object: Option<&Value>| {
+            to_raw_value(&object).expect("what was read from JSON can be written as JSON")
+        };
+        self.serialized.get_or_init(|| Serialized {
+            object: raw(self.object(write)),
+            old: raw(self.old(write)),
+        })
+    }
+}
+
+async fn converted(
+    interfaces: &dyn ObjectInterfaces,
+    object: Option<&Value>,
+    own: &ResourceMapping,
+    mapping: &ResourceMapping,
+) -> Result<Option<Value>, Status> {
+    match object {
+        Some(object) => interfaces
+            .convert(object.clone(), own, mapping)
+            .await
+            .map(Some),
+        None => Ok(None),
+    }
+}
+
+/// The versions of one write that were requested.
+#[derive(Default)]
+pub(crate) struct VersionedAttributesCache(Vec<Arc<VersionedAttributes>>);
+
+impl VersionedAttributesCache {
+    /// # Errors
+    /// When an object cannot be converted.
+    pub async fn get(
+        &mut self,
+        interfaces: &dyn ObjectInterfaces,
+        write: &Attributes,
+        mapping: ResourceMapping,
+    ) -> Result<Arc<VersionedAttributes>, Status> {
+        if let Some(known) = self.0.iter().find(|versioned| versioned.mapping == mapping) {
+            return Ok(known.clone());
+        }
+        let versioned = Arc::new(VersionedAttributes::of(interfaces, write, mapping).await?);
+        self.0.push(versioned.clone());
+        Ok(versioned)
+    }
+
+    /// The object has changed.
+    pub fn forget(&mut self) {
+        self.0.clear();
+    }
+}

@@ -1,0 +1,109 @@
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: writes are sent to the servers that webhook configurations name,
+//! which may change or refuse them.
+//!
+//! `configuration` prepares the configurations whenever they change; `review` is the document that goes there and comes back;
+//! `call` makes one call and says what its failure means; `mutating` asks one webhook after the other, `validating` all at once.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook`.
+
+mod call;
+mod configuration;
+mod mutating;
+mod review;
+mod validating;
+
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::Status;
+use async_trait::async_trait;
+use auth::Authorization;
+
+use super::AdmissionContext;
+use super::exempt::is_exempt;
+use crate::interfaces::{Admission, Attributes, ObjectInterfaces};
+use call::Dispatcher;
+use configuration::Configurations;
+
+/// What both plugins work with.
+struct Shared {
+    reader: Arc<dyn ObjectReader>,
+    interfaces: Arc<dyn ObjectInterfaces>,
+    authorization: Authorization,
+    dispatcher: Dispatcher,
+    configurations: Configurations,
+}
+
+impl Shared {
+    fn new(context: &AdmissionContext, step: &'static str, plural: &'static str) -> Self {
+        let reader = context.reader.clone();
+        let servers = context.webhook_servers.clone();
+        Self {
+            reader: reader.clone(),
+            interfaces: context.interfaces.clone(),
+            authorization: context.authorization.clone(),
+            dispatcher: Dispatcher::new(step, context.metrics.clone()),
+            configurations: Configurations::new(reader, servers, plural),
+        }
+    }
+
+    /// Most clusters have few webhooks or none: a write that none is asked about pays for nothing.
+    fn concerns(&self, write: &Attributes) -> bool {
+        !self.configurations.current().is_empty() && !is_exempt(write)
+    }
+}
+
+pub(super) struct MutatingWebhooks(Shared);
+
+impl MutatingWebhooks {
+    pub(super) const NAME: &str = "MutatingAdmissionWebhook";
+
+    pub(super) fn new(context: &AdmissionContext) -> Self {
+        Self(Shared::new(
+            context,
+            "admit",
+            "mutatingwebhookconfigurations",
+        ))
+    }
+}
+
+#[async_trait]
+impl Admission for MutatingWebhooks {
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
+    fn handles(&self, write: &Attributes) -> bool {
+        self.0.concerns(write)
+    }
+
+    async fn admit(&self, write: &mut Attributes) -> Result<(), Status> {
+        let webhooks = self.0.configurations.current();
+        mutating::run(&self.0, &webhooks, write).await
+    }
+}
+
+pub(super) struct ValidatingWebhooks(Shared);
+
+impl ValidatingWebhooks {
+    pub(super) fn new(context: &AdmissionContext) -> Self {
+        let plural = "validatingwebhookconfigurations";
+        Self(Shared::new(context, "validating", plural))
+    }
+}
+
+#[async_trait]
+impl Admission for ValidatingWebhooks {
+    fn name(&self) -> &'static str {
+        "ValidatingAdmissionWebhook"
+    }
+
+    fn handles(&self, write: &Attributes) -> bool {
+        self.0.concerns(write)
+    }
+
+    async fn validate(&self, write: &Attributes) -> Result<(), Status> {
+        let webhooks = self.0.configurations.current();
+        validating::run(&self.0, &webhooks, write).await
+    }
+}

@@ -1,0 +1,57 @@
+//! Test fixtures for admission plugins.
+
+use std::sync::Arc;
+
+use api_client::fake::Objects;
+use api_machinery::{Status, StrictError};
+use async_trait::async_trait;
+use auth::Authorization;
+use dialer::Dialer;
+use serde_json::Value;
+
+use crate::{
+    AdmissionContext, GroupVersionKind, ObjectInterfaces, ResourceMapping, WebhookServers,
+};
+
+/// What admission plugins are made from, over a map of objects.
+pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
+    AdmissionContext {
+        reader: objects.clone(),
+        authorization: Authorization::new(objects.clone()),
+        default_tolerations: Default::default(),
+        interfaces: Arc::new(NoResources),
+        webhook_servers: Arc::new(WebhookServers::new(Arc::new(Dialer::new(objects.clone())))),
+        metrics: Default::default(),
+    }
+}
+
+/// A server that serves no resources.
+struct NoResources;
+
+#[async_trait]
+impl ObjectInterfaces for NoResources {
+    fn equivalents(&self, _: &str, _: &str, _: &str) -> Vec<ResourceMapping> {
+        Vec::new()
+    }
+
+    async fn convert(
+        &self,
+        _: Value,
+        _: &ResourceMapping,
+        _: &ResourceMapping,
+    ) -> Result<Value, Status> {
+        Err(Status::no_such_path())
+    }
+
+    fn complete(&self, _: &ResourceMapping, _: &mut Value) -> Result<Vec<StrictError>, Status> {
+        Err(Status::no_such_path())
+    }
+
+    fn merge(&self, _: &ResourceMapping, _: &Value, _: Value) -> Result<Value, String> {
+        Err(Status::no_such_path().message)
+    }
+
+    fn resource_of(&self, _: &GroupVersionKind) -> Option<(ResourceMapping, bool)> {
+        None
+    }
+}

@@ -1,0 +1,173 @@
+//! Calls to webhooks: a JSON document goes by HTTPS to a URL or to a Service, and one comes back.
+//!
+//! Connections are kept and shared by all webhooks with the same `clientConfig`. It knows no kind of webhook: who calls says what
+//! is sent, and what a failure means. As in Kubernetes redirects are followed, URLs are reached through `HTTPS_PROXY`, and the
+//! server must present a certificate that is signed by the configuration's `caBundle`, or by the system's CAs where there is
+//! none.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/util/webhook`.
+
+mod client_config;
+mod redirect;
+mod response;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dialer::{CaBundleError, Connector, Dialer, Location, ProxySettings, Trust, cause, client_tls};
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
+use http::{Method, Request, Response, Uri};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use client_config::ClientConfig;
+use redirect::{Hop, REQUESTS_LIMIT, RedirectError};
+
+pub use response::{Reply, WebhookError};
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*");
+const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
+
+type HttpClient = Client<Connector, Full<Bytes>>;
+
+/// Makes the clients of webhooks.
+#[derive(Clone)]
+struct ClientFactory {
+    dialer: Arc<Dialer>,
+    proxy: Arc<ProxySettings>,
+}
+
+/// The webhook servers in use, so that webhooks with the same `clientConfig` share connections.
+pub struct WebhookServers {
+    clients: ClientFactory,
+    servers: Mutex<HashMap<ClientConfig, Weak<WebhookServer>>>,
+}
+
+/// The server that one `clientConfig` names.
+pub struct WebhookServer {
+    config: ClientConfig,
+    clients: ClientFactory,
+    /// None where the `clientConfig` names no server.
+    client: Option<Result<HttpClient, CaBundleError>>,
+    large_responses: Semaphore,
+}
+
+impl WebhookServers {
+    pub fn new(dialer: Arc<Dialer>) -> Self {
+        Self::behind(ProxySettings::from_environment(), dialer)
+    }
+
+    fn behind(proxy: ProxySettings, dialer: Arc<Dialer>) -> Self {
+        let proxy = Arc::new(proxy);
+        Self {
+            clients: ClientFactory { dialer, proxy },
+            servers: Mutex::default(),
+        }
+    }
+
+    /// The server of a `clientConfig`. An invalid one fails when it is called.
+    pub fn at(&self, client_config: &Value) -> Arc<WebhookServer> {
+        let config = ClientConfig::new(client_config);
+        let mut servers = self.servers.lock();
+        if let Some(known) = servers.get(&config).and_then(Weak::upgrade) {
+            return known;
+        }
+        servers.retain(|_, webhook| webhook.strong_count() > 0);
+        let location = config.location.clone();
+        let webhook = Arc::new(WebhookServer {
+            client: location.map(|location| self.clients.client(location, &config.ca_bundle)),
+            config: config.clone(),
+            clients: self.clients.clone(),
+            large_responses: Semaphore::new(response::LARGE_RESPONSES_PER_SERVER),
+        });
+        servers.insert(config, Arc::downgrade(&webhook));
+        webhook
+    }
+}
+
+impl ClientFactory {
+    /// # Errors
+    /// For a bundle without certificates.
+    fn client(&self, location: Location, ca_bundle: &[u8]) -> Result<HttpClient, CaBundleError> {
+        let mut tls = client_tls(Trust::Bundle(ca_bundle), None)?;
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let connector = Connector::new(self.dialer.clone(), location, tls);
+        Ok(connector.proxied(&self.proxy).client())
+    }
+}
+
+impl WebhookServer {
+    /// Posts a document and reads the response. The server gets the timeout as a query parameter.
+    ///
+    /// # Errors
+    /// When it cannot be reached, times out, or responds with an error status.
+    pub async fn post(&self, body: Bytes, timeout: Duration) -> Result<Reply, WebhookError> {
+        let seconds = timeout.as_millis().div_ceil(1000);
+        let query = format!("?timeout={seconds}s");
+        let url = self.config.url() + &query;
+        let transport = |reason: &str| WebhookError::transport(&url, reason);
+        let mut hop = Hop {
+            location: self.config.location.clone().ok_or_else(|| transport(""))?,
+            path: format!("{}{query}", self.config.path),
+            is_post: true,
+        };
+        let exchange = async {
+            for _ in 0..REQUESTS_LIMIT {
+                let response = self.send(&hop, &body).await?;
+                let target = response
+                    .headers()
+                    .get(LOCATION)
+                    .and_then(|v| v.to_str().ok());
+                let next = target.map_or(Ok(None), |target| hop.next(response.status(), target));
+                match next.map_err(|error| transport(&error.to_string()))? {
+                    Some(next) => hop = next,
+                    None => return response::read(response, &url, &self.large_responses).await,
+                }
+            }
+            Err(transport(&RedirectError::TooMany.to_string()))
+        };
+        let outcome = tokio::time::timeout(timeout, exchange).await;
+        outcome.unwrap_or_else(|_| Err(transport("context deadline exceeded")))
+    }
+
+    async fn send(&self, hop: &Hop, body: &Bytes) -> Result<Response<Incoming>, WebhookError> {
+        let url = hop.url();
+        let transport = |reason: String| WebhookError::transport(&url, &reason);
+        let is_own = self.config.location.as_ref() == Some(&hop.location);
+        let client = match self.client.as_ref().filter(|_| is_own) {
+            Some(client) => client
+                .as_ref()
+                .map_err(|e| transport(e.to_string()))?
+                .clone(),
+            None => {
+                let client = self
+                    .clients
+                    .client(hop.location.clone(), &self.config.ca_bundle);
+                client.map_err(|e| transport(e.to_string()))?
+            }
+        };
+        let mut request = Request::new(Full::default());
+        *request.uri_mut() = url.parse::<Uri>().map_err(|e| transport(e.to_string()))?;
+        if hop.is_post {
+            *request.method_mut() = Method::POST;
+            *request.body_mut() = Full::new(body.clone());
+            request.headers_mut().insert(CONTENT_TYPE, JSON);
+        }
+        request.headers_mut().insert(ACCEPT, ACCEPTED);
+        request.headers_mut().insert(USER_AGENT, AGENT);
+        client
+            .request(request)
+            .await
+            .map_err(|error| transport(cause(&error)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

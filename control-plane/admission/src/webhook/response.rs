@@ -1,0 +1,190 @@
+//! Reads a webhook's HTTP response. Errors have the texts of upstream's client.
+
+use api_machinery::go_quote;
+use bytes::{Bytes, BytesMut};
+use dialer::cause;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, Response};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Bytes of a response: a patch that replaces the largest object fits, in base64.
+const BYTES_LIMIT: usize = 6 << 20;
+/// Responses larger than this are read a few at a time, so that many together take no more memory than a few.
+const LARGE_BYTES: usize = 64 << 10;
+const LARGE_RESPONSES: usize = 16;
+/// So many of them may come from one server at a time: a slow one does not stop the others.
+pub(super) const LARGE_RESPONSES_PER_SERVER: usize = 4;
+/// Bytes of an error response's text that are reported.
+const ERROR_TEXT_BYTES: usize = 2048;
+
+static LARGE: Semaphore = Semaphore::const_new(LARGE_RESPONSES);
+
+/// A successful response.
+#[derive(Debug)]
+pub struct Reply {
+    pub body: Bytes,
+    /// Held until a large response has been processed.
+    _permit: Option<SemaphorePermit<'static>>,
+}
+
+impl Reply {
+    /// Whether to read it takes milliseconds.
+    pub fn is_large(&self) -> bool {
+        self.body.len() > LARGE_BYTES
+    }
+}
+
+/// Why a call failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct WebhookError {
+    /// The HTTP status that stands for it.
+    pub code: u16,
+    message: String,
+}
+
+impl WebhookError {
+    /// No response at all.
+    pub(super) fn transport(url: &str, reason: &str) -> Self {
+        let message = match url.starts_with("https") {
+            true => format!("Post {}: {reason}", go_quote(url)),
+            false => "webhook configuration must have either service or URL".to_owned(),
+        };
+        Self { code: 503, message }
+    }
+}
+
+/// `permits` limit the server's large responses.
+pub(super) async fn read(
+    response: Response<Incoming>,
+    url: &str,
+    permits: &Semaphore,
+) -> Result<Reply, WebhookError> {
+    let (head, mut incoming) = response.into_parts();
+    let mut body = BytesMut::new();
+    let (mut _server_permit, mut permit) = (None, None);
+    while let Some(frame) = incoming.frame().await {
+        let frame = frame.map_err(|error| {
+            let reason = cause(&error);
+            let message = format!("unexpected error when reading response body. Please retry. Original error: {reason}");
+            WebhookError { code: 503, message }
+        })?;
+        let data = frame.into_data().unwrap_or_default();
+        if body.len() + data.len() > BYTES_LIMIT {
+            let reason = format!("the response has more than {BYTES_LIMIT} bytes");
+            return Err(WebhookError::transport(url, &reason));
+        }
+        if permit.is_none() && body.len() + data.len() > LARGE_BYTES {
+            _server_permit = permits.acquire().await.ok();
+            permit = LARGE.acquire().await.ok();
+        }
+        body.extend_from_slice(&data);
+    }
+    match head.status.as_u16() {
+        200..=206 => Ok(Reply {
+            body: body.freeze(),
+            _permit: permit,
+        }),
+        code => Err(status_error(code, &text(&head.headers, &body))),
+    }
+}
+
+/// The response's body, if it is text.
+fn text(headers: &HeaderMap, body: &[u8]) -> String {
+    let kind = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
+    match kind.is_none_or(|kind| kind.starts_with("text/")) {
+        true => {
+            let body = &body[..body.len().min(ERROR_TEXT_BYTES)];
+            String::from_utf8_lossy(body).trim().to_owned()
+        }
+        false => "unknown".to_owned(),
+    }
+}
+
+fn status_error(code: u16, text: &str) -> WebhookError {
+    let sentence = match code {
+        400 => "the server rejected our request for an unknown reason",
+        401 => "the server has asked for the client to provide credentials",
+        403 | 415 => text,
+        404 => "the server could not find the requested resource",
+        405 => "the server does not allow this method on the requested resource",
+        406 if matches!(text, "" | "unknown") => {
+            "the server was unable to respond with a content type that the client supports"
+        }
+        406 => text,
+        409 => "the server reported a conflict",
+        422 => "the server rejected our request due to an error in our request",
+        429 => "the server has received too many requests and has asked us to try again later",
+        503 => "the server is currently unable to handle the request",
+        504 => {
+            "the server was unable to return a response in the time allotted, but may still be processing the request"
+        }
+        _ => "",
+    };
+    let message = match (code, sentence) {
+        (500.., "") => {
+            let text = go_quote(text);
+            format!("an error on the server ({text}) has prevented the request from succeeding")
+        }
+        (_, "") => {
+            format!(
+                "the server responded with the status code {code} but did not return more information"
+            )
+        }
+        _ => sentence.to_owned(),
+    };
+    WebhookError { code, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use http::Request;
+    use http_body_util::Empty;
+    use hyper_util::rt::TokioIo;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    const LENGTH: usize = 2 * LARGE_BYTES;
+
+    /// A response of which `sent` bytes have arrived, and the server's end of the connection.
+    async fn partial_response(sent: usize) -> (Response<Incoming>, DuplexStream) {
+        let (near, mut far) = tokio::io::duplex(2 * LENGTH);
+        let shaken = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
+        let (mut sender, connection) = shaken.expect("HTTP");
+        tokio::spawn(connection);
+        let served = async {
+            far.read_u8().await.expect("a request");
+            let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {LENGTH}\r\n\r\n");
+            far.write_all(head.as_bytes()).await.expect("written");
+            far.write_all(&vec![b' '; sent]).await.expect("written");
+        };
+        let request = Request::new(Empty::<Bytes>::new());
+        let (response, ()) = tokio::join!(sender.send_request(request), served);
+        (response.expect("a response"), far)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_server_does_not_stop_the_responses_of_others() {
+        let permits = || Semaphore::new(LARGE_RESPONSES_PER_SERVER);
+        let slow: &Semaphore = Box::leak(Box::new(permits()));
+        for _ in 0..LARGE_RESPONSES {
+            let (response, far) = partial_response(LENGTH - 1).await;
+            tokio::spawn(async move {
+                read(response, "", slow).await.ok();
+                drop(far);
+            });
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(slow.available_permits(), 0);
+        let (response, _far) = partial_response(LENGTH).await;
+        let permits = permits();
+        let read = tokio::time::timeout(Duration::from_secs(10), read(response, "", &permits));
+        let reply = read.await.expect("in time").expect("a response");
+        assert_eq!(reply.body.len(), LENGTH);
+    }
+}

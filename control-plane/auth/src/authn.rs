@@ -1,0 +1,178 @@
+//! Authentication: who sent a request, by front-proxy headers, client certificate or bearer token; or nobody known.
+//!
+//! Tried in upstream's order; the first that knows the sender counts. Credentials that none accepts are answered with
+//! 401, no credentials at all make the request anonymous (and RBAC decides what that may see). Impersonation is a second
+//! step, because it needs authorization.
+//!
+//! Upstream: `pkg/kubeapiserver/authenticator`.
+
+mod impersonation;
+mod peer;
+mod websocket;
+
+use std::sync::Arc;
+
+use api_client::ObjectReader;
+use api_machinery::Status;
+use async_trait::async_trait;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use jiff::Timestamp;
+use pki::{ClientTrust, PeerCertificate};
+
+use crate::identity::{Authenticator, PeerCertificates, UserInfo};
+use crate::tokens::{ServiceAccountTokens, TokenError, bootstrap_user};
+use peer::VerifiedPeers;
+pub use websocket::without_token;
+
+pub(crate) const AUTHENTICATED: &str = "system:authenticated";
+pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
+pub(crate) const ANONYMOUS: &str = "system:anonymous";
+/// The only front proxy that is trusted.
+const FRONT_PROXY_NAME: &str = "front-proxy-client";
+
+/// The chain of all authenticators. Cheap to clone.
+#[derive(Clone)]
+pub struct Authentication(Arc<Shared>);
+
+struct Shared {
+    peers: VerifiedPeers,
+    tokens: ServiceAccountTokens,
+    reader: Arc<dyn ObjectReader>,
+    /// Whether requests without credentials are let through to authorization.
+    anonymous: bool,
+}
+
+impl Authentication {
+    pub fn new(
+        trust: ClientTrust,
+        tokens: ServiceAccountTokens,
+        reader: Arc<dyn ObjectReader>,
+        anonymous: bool,
+    ) -> Self {
+        Self(Arc::new(Shared {
+            peers: VerifiedPeers::new(trust),
+            tokens,
+            reader,
+            anonymous,
+        }))
+    }
+
+    /// Whose bearer token it is, and for which of `audiences` (empty: the API server's own) it is valid.
+    pub fn token(
+        &self,
+        token: &str,
+        audiences: &[String],
+        now: Timestamp,
+    ) -> Result<(UserInfo, Vec<String>), TokenError> {
+        let (mut user, audiences) = match self.0.tokens.authenticate(token, audiences, now) {
+            Some(response) => response?,
+            None => {
+                let own = self.0.tokens.audiences();
+                let good_for = if audiences.is_empty() { own } else { audiences };
+                let good_for = good_for
+                    .iter()
+                    .filter(|a| own.contains(a))
+                    .cloned()
+                    .collect();
+                (
+                    bootstrap_user(&*self.0.reader, token, now).ok_or(TokenError::Invalid)?,
+                    good_for,
+                )
+            }
+        };
+        add_group(&mut user, AUTHENTICATED);
+        Ok((user, audiences))
+    }
+
+    fn find(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&PeerCertificates>,
+    ) -> Result<Option<UserInfo>, Status> {
+        let now = Timestamp::now();
+        let peer = peer.map_or(PeerCertificate::None, |p| self.0.peers.verify(p, now));
+        let mut rejected = None;
+        match &peer {
+            PeerCertificate::FrontProxy(proxy) => {
+                match peer::forwarded_user(headers)
+                    .filter(|_| proxy.common_name == FRONT_PROXY_NAME)
+                {
+                    Some(user) => return Ok(Some(user)),
+                    // It is no client's certificate either.
+                    None => rejected = Some("a front proxy that speaks for nobody".to_owned()),
+                }
+            }
+            PeerCertificate::Client(certificate) => {
+                return Ok(Some(peer::certificate_user(certificate)));
+            }
+            PeerCertificate::Untrusted(reason) => rejected = Some(reason.clone()),
+            PeerCertificate::None => {}
+        }
+        match bearer_token(headers) {
+            Ok(Some(token)) => match self.token(&token, &[], now) {
+                Ok((user, _)) => return Ok(Some(user)),
+                Err(error) => rejected = Some(error.to_string()),
+            },
+            Ok(None) => {}
+            Err(reason) => rejected = Some(reason.into()),
+        }
+        match rejected {
+            Some(reason) => {
+                tracing::debug!(reason, "authentication failed");
+                Err(Status::unauthorized("Unauthorized"))
+            }
+            None => Ok(None),
+        }
+    }
+}
+
+/// The request's bearer token, if it has one.
+///
+/// # Errors
+/// Where a token stands in a WebSocket's protocols as it must not.
+fn bearer_token(headers: &HeaderMap) -> Result<Option<String>, &'static str> {
+    let value = headers.get(AUTHORIZATION).and_then(|v| v.to_str().ok());
+    let bearer = value.and_then(|value| {
+        let (scheme, token) = value.trim().split_once(' ')?;
+        let token = token.trim();
+        (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.to_owned())
+    });
+    bearer.map_or_else(
+        || websocket::protocol_token(headers),
+        |token| Ok(Some(token)),
+    )
+}
+
+fn add_group(user: &mut UserInfo, group: &str) {
+    if !user.is_in_group(group) {
+        user.groups.push(group.into());
+    }
+}
+
+/// The user of requests without credentials.
+pub(crate) fn anonymous() -> UserInfo {
+    UserInfo {
+        name: ANONYMOUS.into(),
+        groups: vec![UNAUTHENTICATED.into()],
+        ..UserInfo::default()
+    }
+}
+
+#[async_trait]
+impl Authenticator for Authentication {
+    async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&PeerCertificates>,
+    ) -> Result<Option<UserInfo>, Status> {
+        match self.find(headers, peer)? {
+            Some(user) => Ok(Some(user)),
+            None if self.0.anonymous => Ok(Some(anonymous())),
+            None => Err(Status::unauthorized("Unauthorized")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,151 @@
+//! Acting as someone else: the `Impersonate-*` headers (`kubectl --as`), each part allowed by the verb `impersonate` or one
+//! that allows less.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/impersonation`.
+
+mod constrained;
+
+use api_machinery::{Status, dns_label_errors, dns_subdomain_errors};
+use http::HeaderMap;
+
+use super::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, add_group, peer};
+use crate::authz::{AccessQuery, Authorization};
+use crate::identity::{Impersonation, UserInfo};
+use crate::request_info::RequestInfo;
+use crate::tokens::service_account_groups;
+
+const GROUP: &str = "authentication.k8s.io";
+
+/// The user that `user` asks to be for a request, if it asks and may; `None` if it does not ask.
+pub(super) fn impersonated(
+    authorization: &Authorization,
+    user: &UserInfo,
+    headers: &HeaderMap,
+    info: &RequestInfo,
+) -> Result<Option<UserInfo>, Status> {
+    let Some(wanted) = wanted_user(headers)? else {
+        return Ok(None);
+    };
+    let rejection = match constrained::act(authorization, user, &wanted, info) {
+        Ok(user) => return Ok(Some(user)),
+        Err(rejection) => rejection,
+    };
+    let names = Names {
+        verb: "impersonate",
+        group: "",
+    };
+    for query in questions(&wanted, names) {
+        if let Err(plain) = authorization.require(user, &query) {
+            return Err(rejection.unwrap_or(plain));
+        }
+    }
+    Ok(Some(with_fixed_groups(wanted)))
+}
+
+/// Adds the groups that go with a name.
+fn with_fixed_groups(mut wanted: UserInfo) -> UserInfo {
+    let account = service_account(&wanted.name).map(|(namespace, _)| namespace);
+    if let Some(namespace) = account.filter(|_| wanted.groups.is_empty()) {
+        wanted.groups = service_account_groups(namespace).into();
+    }
+    if wanted.name == ANONYMOUS {
+        add_group(&mut wanted, UNAUTHENTICATED);
+    } else if !wanted.is_in_group(UNAUTHENTICATED) {
+        add_group(&mut wanted, AUTHENTICATED);
+    }
+    wanted
+}
+
+/// Whom the headers name.
+fn wanted_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
+    let all = |name: &str| -> Vec<String> {
+        let values = headers.get_all(name).iter();
+        values.map(peer::text).collect()
+    };
+    let first = |name: &str| all(name).into_iter().next().unwrap_or_default();
+    let wanted = UserInfo {
+        name: first("impersonate-user"),
+        uid: first("impersonate-uid"),
+        groups: all("impersonate-group"),
+        extra: peer::extra(headers, "impersonate-extra-"),
+    };
+    if wanted == UserInfo::default() {
+        return Ok(None);
+    }
+    if wanted.name.is_empty() {
+        return Err(Status::bad_request(
+            "requested groups, uid or extra without impersonating a user name",
+        ));
+    }
+    Ok(Some(wanted))
+}
+
+/// Namespace and name of the service account that a user name stands for.
+fn service_account(user: &str) -> Option<(&str, &str)> {
+    let account = user.strip_prefix("system:serviceaccount:")?;
+    account.split_once(':').filter(|(namespace, name)| {
+        dns_label_errors(namespace).is_empty() && dns_subdomain_errors(name).is_empty()
+    })
+}
+
+/// How the permission for a name is checked.
+#[derive(Clone, Copy)]
+struct Names<'a> {
+    verb: &'a str,
+    /// The API group of users, groups and service accounts.
+    group: &'a str,
+}
+
+impl<'a> Names<'a> {
+    fn ask(self, resource: &'a str, name: &'a str) -> AccessQuery<'a> {
+        AccessQuery {
+            verb: self.verb,
+            is_resource: true,
+            group: self.group,
+            resource,
+            name,
+            ..AccessQuery::default()
+        }
+    }
+}
+
+/// All that must be allowed.
+fn questions<'a>(wanted: &'a UserInfo, names: Names<'a>) -> Vec<AccessQuery<'a>> {
+    let mut questions = vec![match service_account(&wanted.name) {
+        Some((namespace, name)) => AccessQuery {
+            namespace,
+            ..names.ask("serviceaccounts", name)
+        },
+        None => names.ask("users", &wanted.name),
+    }];
+    questions.extend(wanted.groups.iter().map(|group| names.ask("groups", group)));
+    let others = Names {
+        group: GROUP,
+        ..names
+    };
+    for (key, values) in &wanted.extra {
+        let extra = |value| AccessQuery {
+            subresource: key,
+            ..others.ask("userextras", value)
+        };
+        questions.extend(values.iter().map(|value| extra(value)));
+    }
+    if !wanted.uid.is_empty() {
+        questions.push(others.ask("uids", &wanted.uid));
+    }
+    questions
+}
+
+impl Impersonation for Authorization {
+    fn impersonate(
+        &self,
+        user: &UserInfo,
+        headers: &HeaderMap,
+        info: &RequestInfo,
+    ) -> Result<Option<UserInfo>, Status> {
+        impersonated(self, user, headers, info)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! Impersonation that is limited to what is done with it: `impersonate:MODE` says whom, `impersonate-on:MODE:VERB` for what.
+//!
+//! On by default since Kubernetes 1.36 (KEP 5284). The plain verb `impersonate` allows all of it, as ever.
+
+use api_machinery::{Status, dns_subdomain_errors};
+
+use super::{GROUP, Names, questions, service_account, with_fixed_groups};
+use crate::authz::{AccessQuery, Authorization, SUPERUSERS, denied};
+use crate::identity::UserInfo;
+use crate::request_info::RequestInfo;
+
+const NODE_PREFIX: &str = "system:node:";
+const NODES: &str = "system:nodes";
+/// Of a service account's token that is bound to a pod: the node on which that runs.
+const OWN_NODE: &str = "authentication.kubernetes.io/node-name";
+
+/// A mode of constrained impersonation.
+struct Mode {
+    name: &'static str,
+    /// Whether `wanted` can be impersonated in this mode by `user`.
+    fits: fn(wanted: &UserInfo, user: &UserInfo) -> bool,
+}
+
+/// The first that allows counts.
+const MODES: [Mode; 4] = [
+    Mode {
+        name: "associated-node",
+        fits: |wanted, user| {
+            let own = user.extra.get(OWN_NODE);
+            let is_own = |node: &str| own.is_some_and(|own| *own == [node]);
+            is_only_name(wanted)
+                && service_account(&user.name).is_some()
+                && node(&wanted.name).is_some_and(is_own)
+        },
+    },
+    Mode {
+        name: "arbitrary-node",
+        fits: |wanted, _| is_only_name(wanted) && node(&wanted.name).is_some(),
+    },
+    Mode {
+        name: "serviceaccount",
+        fits: |wanted, _| is_only_name(wanted) && service_account(&wanted.name).is_some(),
+    },
+    Mode {
+        name: "user-info",
+        fits: |wanted, _| node(&wanted.name).is_none() && service_account(&wanted.name).is_none(),
+    },
+];
+
+fn is_only_name(wanted: &UserInfo) -> bool {
+    wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty()
+}
+
+fn node(user: &str) -> Option<&str> {
+    user.strip_prefix(NODE_PREFIX)
+        .filter(|name| dns_subdomain_errors(name).is_empty())
+}
+
+/// `wanted` as the request's user.
+///
+/// # Errors
+/// The permission that the first matching mode is missing; nothing if no mode matches.
+pub(super) fn act(
+    authorization: &Authorization,
+    user: &UserInfo,
+    wanted: &UserInfo,
+    info: &RequestInfo,
+) -> Result<UserInfo, Option<Status>> {
+    let fitting = MODES.iter().filter(|mode| (mode.fits)(wanted, user));
+    let mut rejection = None;
+    for mode in fitting {
+        match allowed(authorization, user, wanted, info, mode.name) {
+            Ok(()) => {
+                let mut wanted = wanted.clone();
+                if node(&wanted.name).is_some() {
+                    wanted.groups = vec![NODES.into()];
+                }
+                return Ok(with_fixed_groups(wanted));
+            }
+            Err(status) => rejection = rejection.or(Some(status)),
+        }
+    }
+    Err(rejection)
+}
+
+fn allowed(
+    authorization: &Authorization,
+    user: &UserInfo,
+    wanted: &UserInfo,
+    info: &RequestInfo,
+    mode: &str,
+) -> Result<(), Status> {
+    let verb = format!("impersonate-on:{mode}:{}", info.verb);
+    let deed = AccessQuery {
+        verb: &verb,
+        ..AccessQuery::of(info)
+    };
+    authorization.require(user, &deed)?;
+    let verb = format!("impersonate:{mode}");
+    let names = Names {
+        verb: &verb,
+        group: GROUP,
+    };
+    if let Some(node) = node(&wanted.name) {
+        let name = match mode {
+            // Whichever node the account's pod is on.
+            "associated-node" => "*",
+            _ => node,
+        };
+        return authorization.require(user, &names.ask("nodes", name));
+    }
+    for (group, reason) in [
+        ("", "impersonating the empty string group is not allowed"),
+        (
+            SUPERUSERS,
+            "impersonating the system:masters group is not allowed",
+        ),
+    ] {
+        if wanted.groups.iter().any(|g| g == group) {
+            return Err(denied(user, &names.ask("groups", group), reason));
+        }
+    }
+    let questions = questions(wanted, names);
+    questions
+        .iter()
+        .try_for_each(|query| authorization.require(user, query))
+}

@@ -1,0 +1,127 @@
+//! Users by certificate: the client's own, or whom a front proxy names in headers.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/request/x509`, `staging/src/k8s.io/apiserver/pkg/authentication/request/headerrequest`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use jiff::Timestamp;
+use parking_lot::RwLock;
+use pki::{ClientCertificate, ClientTrust, PeerCertificate};
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::{AUTHENTICATED, add_group};
+use crate::identity::{PeerCertificates, UserInfo};
+use crate::request_info::decode;
+
+/// Chains whose verification is remembered.
+const CACHE_LIMIT: usize = 4096;
+
+/// Verifies chains once, as long as they do not expire.
+pub(super) struct VerifiedPeers {
+    trust: ClientTrust,
+    cache: RwLock<VerifiedChains>,
+}
+
+/// Chains that were verified while the same CAs were trusted.
+#[derive(Default)]
+struct VerifiedChains {
+    generation: u64,
+    chains: HashMap<Arc<[CertificateDer<'static>]>, PeerCertificate>,
+}
+
+impl VerifiedPeers {
+    pub(super) fn new(trust: ClientTrust) -> Self {
+        Self {
+            trust,
+            cache: RwLock::default(),
+        }
+    }
+
+    pub(super) fn verify(&self, peer: &PeerCertificates, now: Timestamp) -> PeerCertificate {
+        let generation = self.trust.generation();
+        if let Some(known) = self.cached(peer, generation) {
+            let (PeerCertificate::Client(c) | PeerCertificate::FrontProxy(c)) = &known else {
+                unreachable!("only good ones are kept")
+            };
+            if c.not_after > now.as_second() {
+                return known;
+            }
+        }
+        let now =
+            UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().max(0).unsigned_abs()));
+        let verified = self.trust.verify(&peer.0, now);
+        if matches!(
+            verified,
+            PeerCertificate::Client(_) | PeerCertificate::FrontProxy(_)
+        ) {
+            let mut cache = self.cache.write();
+            if cache.generation < generation || cache.chains.len() >= CACHE_LIMIT {
+                cache.chains.clear();
+                cache.generation = generation;
+            }
+            if cache.generation == generation {
+                cache.chains.insert(peer.0.clone(), verified.clone());
+            }
+        }
+        verified
+    }
+
+    fn cached(&self, peer: &PeerCertificates, generation: u64) -> Option<PeerCertificate> {
+        let cache = self.cache.read();
+        let known = cache.chains.get(&peer.0);
+        known.filter(|_| cache.generation == generation).cloned()
+    }
+}
+
+/// CN is the user, O are its groups.
+pub(super) fn certificate_user(certificate: &ClientCertificate) -> UserInfo {
+    let mut user = UserInfo {
+        name: certificate.common_name.clone(),
+        groups: certificate.organizations.clone(),
+        ..UserInfo::default()
+    };
+    let id = format!("X509SHA256={}", certificate.fingerprint);
+    user.extra.insert(
+        "authentication.kubernetes.io/credential-id".into(),
+        vec![id],
+    );
+    add_group(&mut user, AUTHENTICATED);
+    user
+}
+
+/// Whom a front proxy speaks for: `X-Remote-User`, `-Uid`, `-Group` and `-Extra-KEY`.
+pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<UserInfo> {
+    let all = |name: &str| -> Vec<String> { headers.get_all(name).iter().map(text).collect() };
+    let name = all("x-remote-user")
+        .into_iter()
+        .next()
+        .filter(|n| !n.is_empty())?;
+    let mut user = UserInfo {
+        name,
+        uid: all("x-remote-uid").into_iter().next().unwrap_or_default(),
+        groups: all("x-remote-group"),
+        extra: extra(headers, "x-remote-extra-"),
+    };
+    add_group(&mut user, AUTHENTICATED);
+    Some(user)
+}
+
+/// What a header says of a user. One that cannot be read is still somebody's.
+pub(super) fn text(value: &HeaderValue) -> String {
+    String::from_utf8_lossy(value.as_bytes()).into_owned()
+}
+
+/// The headers `PREFIXkey: value`; keys are lower-case and percent-decoded.
+pub(super) fn extra(headers: &HeaderMap, prefix: &str) -> BTreeMap<String, Vec<String>> {
+    let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, value) in headers {
+        if let Some(key) = name.as_str().strip_prefix(prefix) {
+            let values = extra.entry(decode(key).into_owned()).or_default();
+            values.push(text(value));
+        }
+    }
+    extra
+}

@@ -1,0 +1,20 @@
+//! auth: who sent a request (authentication), and whether they may do it (authorization).
+//!
+//! It reads the watch caches through `api_client::ObjectReader`, and knows neither HTTP serving nor the store.
+//!
+//! Upstream: `pkg/kubeapiserver/authenticator`, `pkg/kubeapiserver/authorizer`.
+
+mod authn;
+mod authz;
+mod identity;
+pub mod rbac;
+mod request_info;
+mod tokens;
+
+pub use authn::{Authentication, without_token};
+pub use authz::{AccessQuery, Authorization, SUPERUSERS, node_name};
+pub use identity::{
+    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, UserInfo, Verdict,
+};
+pub use request_info::{RequestInfo, decode, query_pairs};
+pub use tokens::{LegacyToken, ServiceAccountTokens, TokenConfig, TokenError};

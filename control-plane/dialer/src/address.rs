@@ -1,0 +1,101 @@
+//! To which addresses the API server connects for others.
+//!
+//! They stand in objects that nodes and users write. What listens on the server's own loopback or link trusts whoever
+//! reaches it, so these are not to be reached through the API.
+
+use std::net::IpAddr;
+
+use api_machinery::Status;
+
+/// An address that may be connected to.
+#[derive(Clone, Copy, Debug)]
+pub struct AllowedAddress(IpAddr);
+
+impl AllowedAddress {
+    /// For proxies, which say anything to whatever listens there.
+    ///
+    /// # Errors
+    /// 400 for addresses that are no other machine's: loopback, link-local, multicast and the like.
+    pub fn for_proxy(address: &str) -> Result<Self, Status> {
+        let address = address.parse().ok().map(|ip: IpAddr| ip.to_canonical());
+        let address = address.filter(|ip| Self::is_for_proxy(*ip));
+        address.map(Self).ok_or_else(not_allowed)
+    }
+
+    /// Whether proxies may reach an address.
+    pub fn is_for_proxy(address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        !address.is_loopback() && is_unicast(address)
+    }
+
+    /// For a node's agent: it has to present a certificate of the cluster for the address, and on a single machine it may
+    /// be on the loopback.
+    ///
+    /// # Errors
+    /// 400 for addresses that no agent has.
+    pub fn for_agent(address: IpAddr) -> Result<Self, Status> {
+        let address = Some(address.to_canonical()).filter(|ip| is_unicast(*ip));
+        address.map(Self).ok_or_else(not_allowed)
+    }
+
+    pub fn ip(self) -> IpAddr {
+        self.0
+    }
+}
+
+fn not_allowed() -> Status {
+    Status::bad_request("address not allowed")
+}
+
+/// Whether it is one host's, on more than one link.
+fn is_unicast(address: IpAddr) -> bool {
+    let link_local = match address {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    !link_local && !address.is_unspecified() && !address.is_multicast()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxies_reach_other_machines_only() {
+        for address in [
+            "10.42.0.7",
+            "192.168.1.1",
+            "203.0.113.9",
+            "fd00::1",
+            "2001:db8::1",
+        ] {
+            assert!(AllowedAddress::for_proxy(address).is_ok(), "{address}");
+        }
+        let refused = [
+            "",
+            "localhost",
+            "127.0.0.1",
+            "127.8.8.8",
+            "::1",
+            "::ffff:127.0.0.1",
+            "0.0.0.0",
+            "::",
+            "169.254.169.254",
+            "::ffff:169.254.169.254",
+            "fe80::1",
+            "224.0.0.1",
+            "ff02::1",
+            "255.255.255.255",
+        ];
+        for address in refused {
+            let status = AllowedAddress::for_proxy(address).expect_err(address);
+            assert_eq!(
+                (status.code, status.message.as_str()),
+                (400, "address not allowed")
+            );
+            let for_agent = address.parse().map(AllowedAddress::for_agent);
+            let is_loopback = address.contains("127.") || address == "::1";
+            assert!(for_agent.is_err() || for_agent.is_ok_and(|a| a.is_ok() == is_loopback));
+        }
+    }
+}

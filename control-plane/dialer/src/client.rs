@@ -1,0 +1,255 @@
+//! HTTPS to a Service, or to a host by its name: connections are kept and shared, and each new one to a Service leads to an
+//! endpoint that is ready then.
+
+use std::error::Error;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use http::Uri;
+use http_body::Body;
+use hyper::rt::ReadBufCursor;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::proxy::matcher::Intercept;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::error::DialFailure;
+use super::proxy::{self, ProxyError, ProxySettings};
+use super::{DialError, Dialer, Stream, dial, trust};
+use crate::AllowedAddress;
+
+/// How long a TLS handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Connections to one server that are kept while nobody needs them, and for how long.
+const IDLE_CONNECTIONS: usize = 32;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// A silent HTTP/2 connection is probed this often,
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// and is given up when a probe stays unanswered for this long.
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Where others' configuration says that a server is.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Location {
+    /// Name or address, and port.
+    Host(String, u16),
+    Service {
+        namespace: String,
+        name: String,
+        port: u16,
+    },
+}
+
+impl Location {
+    /// For whom the server's certificate must be.
+    pub fn server_name(&self) -> String {
+        match self {
+            Self::Host(host, _) => host.trim_matches(['[', ']']).to_owned(),
+            Self::Service {
+                namespace, name, ..
+            } => format!("{name}.{namespace}.svc"),
+        }
+    }
+
+    /// As it stands in URLs.
+    pub fn authority(&self) -> String {
+        match self {
+            Self::Host(host, port) => format!("{host}:{port}"),
+            Self::Service { port, .. } => format!("{}:{port}", self.server_name()),
+        }
+    }
+}
+
+/// Makes the connections to one server.
+#[derive(Clone)]
+pub struct Connector {
+    dialer: Arc<Dialer>,
+    location: Arc<Location>,
+    tls: Arc<ClientConfig>,
+    proxy: Option<Intercept>,
+}
+
+impl Connector {
+    /// `tls` says whom to trust and what to offer by ALPN.
+    pub fn new(dialer: Arc<Dialer>, location: Location, tls: ClientConfig) -> Self {
+        Self {
+            dialer,
+            location: Arc::new(location),
+            tls: Arc::new(tls),
+            proxy: None,
+        }
+    }
+
+    /// Connects through the proxy that the settings name for this server, if any.
+    pub fn proxied(self, settings: &ProxySettings) -> Self {
+        let proxy = settings.proxy_for(&self.location);
+        Self { proxy, ..self }
+    }
+
+    /// An HTTP client that keeps its connections.
+    pub fn client<B>(self) -> Client<Self, B>
+    where
+        B: Body + Send,
+        B::Data: Send,
+    {
+        Client::builder(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .http2_keep_alive_timeout(PING_TIMEOUT)
+            .build(self)
+    }
+
+    /// A connection of its own.
+    ///
+    /// # Errors
+    /// When nothing is ready behind a Service, or what is there is not reached or not trusted.
+    pub async fn open(&self) -> Result<TlsStream<Stream>, Failure> {
+        let stream = match &*self.location {
+            Location::Host(host, port) => match &self.proxy {
+                Some(proxy) => self.through(proxy).await?,
+                None => by_name(host.trim_matches(['[', ']']), *port, |_| true).await?,
+            },
+            Location::Service {
+                namespace,
+                name,
+                port,
+            } => match self.dialer.external_name(namespace, name) {
+                // Whoever may write Services does not choose what listens on this machine alone.
+                Some(host) => by_name(&host, *port, AllowedAddress::is_for_proxy).await?,
+                None => {
+                    let target = self.dialer.service(namespace, name, *port);
+                    let target = target.map_err(|status| status.message)?;
+                    self.dialer.connect(&target).await?
+                }
+            },
+        };
+        self.secure(stream, self.location.server_name()).await
+    }
+
+    async fn through(&self, proxy: &Intercept) -> Result<Stream, ProxyError> {
+        let url = proxy.uri();
+        let is_tls = match url.scheme_str().unwrap_or("http") {
+            "http" => false,
+            "https" => true,
+            other => return Err(ProxyError::Scheme(other.into())),
+        };
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+        let mut stream = by_name(host, port, |_| true)
+            .await
+            .map_err(ProxyError::unreachable)?;
+        if is_tls {
+            // As in Go, the webhook's CAs must have signed the proxy's certificate too.
+            let secured = self.secure(stream, host.to_owned()).await;
+            stream = Box::new(secured.map_err(ProxyError::unreachable)?);
+        }
+        proxy::connect(stream, proxy, &self.location.authority()).await
+    }
+
+    async fn secure(&self, stream: Stream, name: String) -> Result<TlsStream<Stream>, Failure> {
+        let server = ServerName::try_from(name)?;
+        let handshake = TlsConnector::from(self.tls.clone()).connect(server, stream);
+        let shaken = timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let shaken = shaken.map_err(|_| "net/http: TLS handshake timeout")?;
+        shaken.map_err(|error| {
+            let refused = error.get_ref().and_then(|inner| inner.downcast_ref());
+            let message = refused.map(trust::go_message);
+            message.map_or_else(|| error.into(), Failure::from)
+        })
+    }
+}
+
+/// Connects to the first of a host's addresses that accepts.
+async fn by_name(host: &str, port: u16, is_allowed: fn(IpAddr) -> bool) -> Result<Stream, Failure> {
+    let mut failure = Failure::from("no such host");
+    let found = tokio::net::lookup_host((host, port)).await?;
+    for address in found.filter(|address| is_allowed(address.ip())) {
+        match dial::direct(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => {
+                let reason = DialFailure::Direct(error);
+                failure = DialError { address, reason }.into();
+            }
+        }
+    }
+    Err(failure)
+}
+
+impl tower::Service<Uri> for Connector {
+    type Response = TlsConnection;
+    type Error = Failure;
+    type Future = BoxFuture<'static, Result<TlsConnection, Failure>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let connector = self.clone();
+        Box::pin(async move { Ok(TlsConnection(TokioIo::new(connector.open().await?))) })
+    }
+}
+
+/// A connection that tells the client whether HTTP/2 was agreed.
+pub struct TlsConnection(TokioIo<TlsStream<Stream>>);
+
+impl Connection for TlsConnection {
+    fn connected(&self) -> Connected {
+        let (_, session) = self.0.inner().get_ref();
+        match session.alpn_protocol() {
+            Some(b"h2") => Connected::new().negotiated_h2(),
+            _ => Connected::new(),
+        }
+    }
+}
+
+impl hyper::rt::Read for TlsConnection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: ReadBufCursor<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
+    }
+}
+
+impl hyper::rt::Write for TlsConnection {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
+        Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.get_mut().0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.get_mut().0).poll_shutdown(cx)
+    }
+}
+
+/// The innermost reason: clients wrap what a user wants to know.
+pub fn cause(error: &(dyn Error + 'static)) -> String {
+    let mut innermost = error;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+    }
+    innermost.to_string()
+}

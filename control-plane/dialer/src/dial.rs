@@ -1,0 +1,18 @@
+//! Direct connections, over this machine's own network.
+
+use std::io::Error;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+
+use super::Stream;
+
+/// Shorter than the dialer's timeout, so that the error can report why each route failed.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) async fn direct(address: SocketAddr) -> Result<Stream, Error> {
+    let stream = tokio::time::timeout(DIRECT_TIMEOUT, TcpStream::connect(address)).await??;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}

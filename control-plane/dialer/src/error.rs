@@ -1,0 +1,57 @@
+//! Why a connection could not be opened. Direct failures read as Go's, because users see them in API responses.
+
+use std::io::{Error, ErrorKind};
+use std::net::SocketAddr;
+
+const TIMED_OUT: &str = "i/o timeout";
+
+/// A failed dial. It has no `source`: [`cause`](crate::cause) reports the innermost error, which must name the address.
+#[derive(Debug, thiserror::Error)]
+#[error("dial tcp {address}: {reason}")]
+pub struct DialError {
+    pub(crate) address: SocketAddr,
+    pub(crate) reason: DialFailure,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DialFailure {
+    #[error("{TIMED_OUT}")]
+    Timeout,
+    #[error("{}", go_message(.0))]
+    Direct(Error),
+    #[error(transparent)]
+    Tunnel(TunnelError),
+    /// Every route failed, in this order.
+    #[error("{}", joined(.0))]
+    All(Vec<DialFailure>),
+}
+
+/// Why there is no stream through a node's tunnel.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TunnelError {
+    /// The agent's message: the address is neither one of its pods' nor its own.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The agent's message: it could not connect.
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("node {node:?} has no open tunnel to this server")]
+    NoTunnel { node: String },
+    #[error("the tunnel of node {node:?} broke: {source}")]
+    Broken { node: String, source: hyper::Error },
+}
+
+fn go_message(error: &Error) -> String {
+    match error.kind() {
+        ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
+        ErrorKind::HostUnreachable => "connect: no route to host".to_owned(),
+        ErrorKind::NetworkUnreachable => "connect: network is unreachable".to_owned(),
+        ErrorKind::TimedOut => TIMED_OUT.to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+fn joined(failures: &[DialFailure]) -> String {
+    let messages: Vec<_> = failures.iter().map(ToString::to_string).collect();
+    messages.join("; ")
+}

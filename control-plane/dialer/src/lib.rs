@@ -1,0 +1,172 @@
+//! dialer: connections from the API server to pods, node agents and the endpoints of Services.
+//!
+//! A master that runs a node is in the network of pods and connects by itself. Any other goes through the connection that the
+//! node's agent keeps to it, if there is one. Callers do not see which route was taken.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/egressselector`.
+
+mod address;
+mod client;
+mod dial;
+mod error;
+mod proxy;
+mod service;
+mod skip_verify;
+mod trust;
+mod tunnel;
+mod tunnels;
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use api_client::ObjectReader;
+use bytes::Bytes;
+use http_body_util::Empty;
+use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use error::{DialFailure, TunnelError};
+use tunnels::Tunnels;
+
+pub use address::AllowedAddress;
+pub use client::{Connector, Location, cause};
+pub use error::DialError;
+pub use proxy::ProxySettings;
+pub use service::is_address_of;
+pub use skip_verify::skip_verify_config;
+pub use tls_verify::CaBundleError;
+pub use trust::{Trust, client_tls};
+pub use tunnel::serve_tunnel;
+
+/// How long connecting may take, over any route.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a direct connection may take before the tunnel is tried as well.
+const HEAD_START: Duration = Duration::from_millis(300);
+
+/// What is to be reached.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The node that it runs on, as the API knows it. Empty where it runs on none: it can only be dialed directly.
+    pub node: String,
+    pub host: AllowedAddress,
+    pub port: u16,
+}
+
+impl Target {
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.host.ip(), self.port)
+    }
+}
+
+/// A connection's two directions.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// An open connection.
+pub type Stream = Box<dyn Duplex>;
+
+/// Connects directly or through a node's tunnel.
+pub struct Dialer {
+    reader: Arc<dyn ObjectReader>,
+    tunnels: Tunnels,
+    /// Whether a node's agent has connected this machine with the network of pods.
+    in_pod_network: AtomicBool,
+}
+
+impl Dialer {
+    pub fn new(reader: Arc<dyn ObjectReader>) -> Self {
+        Self {
+            reader,
+            tunnels: Tunnels::default(),
+            in_pod_network: AtomicBool::new(false),
+        }
+    }
+
+    /// From now on pods can be dialed directly.
+    pub fn join_pod_network(&self) {
+        self.in_pod_network.store(true, Ordering::Relaxed);
+    }
+
+    /// Adds a tunnel that is never removed, for tests.
+    #[doc(hidden)]
+    pub fn add_tunnel(&self, node: &str, sender: SendRequest<Empty<Bytes>>) {
+        self.tunnels.add(node, sender);
+    }
+
+    /// Opens a connection.
+    ///
+    /// # Errors
+    /// When the connection is refused, or no route succeeds within ten seconds.
+    pub async fn connect(&self, target: &Target) -> Result<Stream, DialError> {
+        let address = target.address();
+        let dialed = timeout(CONNECT_TIMEOUT, self.dial(target)).await;
+        dialed
+            .unwrap_or(Err(DialFailure::Timeout))
+            .map_err(|reason| DialError { address, reason })
+    }
+
+    /// Selects the route: direct, the node's tunnel, or whichever of the two connects first.
+    async fn dial(&self, target: &Target) -> Result<Stream, DialFailure> {
+        let address = target.address();
+        if target.node.is_empty() {
+            return dial::direct(address).await.map_err(DialFailure::Direct);
+        }
+        let is_inside = self.in_pod_network.load(Ordering::Relaxed);
+        let newest = self.tunnels.newest(&target.node);
+        if newest.is_some_and(|tunnel| !is_inside || tunnel.is_only_route()) {
+            return match self.tunnels.connect(&target.node, address).await {
+                // A port of the node itself, for example.
+                Err(forbidden @ TunnelError::Forbidden(_)) => {
+                    dial::direct(address).await.map_err(|error| {
+                        let both = [DialFailure::Direct(error), DialFailure::Tunnel(forbidden)];
+                        DialFailure::All(both.into())
+                    })
+                }
+                other => other.map_err(DialFailure::Tunnel),
+            };
+        }
+        let (failures, failed) = (Mutex::new(Vec::new()), Notify::new());
+        let record = |failure| failures.lock().push(failure);
+        let direct = async {
+            match dial::direct(address).await {
+                Ok(stream) => Some(Ok(stream)),
+                // The host was reached, so the tunnel would do no better.
+                Err(error) if is_inside && error.kind() == ErrorKind::ConnectionRefused => {
+                    Some(Err(DialFailure::Direct(error)))
+                }
+                Err(error) => {
+                    record(DialFailure::Direct(error));
+                    failed.notify_one();
+                    None
+                }
+            }
+        };
+        let tunnelled = async {
+            let head_start = if is_inside {
+                HEAD_START
+            } else {
+                Duration::ZERO
+            };
+            let _ = timeout(head_start, failed.notified()).await;
+            let connected = self.tunnels.connect(&target.node, address).await;
+            connected.map_err(|error| record(DialFailure::Tunnel(error)))
+        };
+        tokio::select! {
+            Some(outcome) = direct => outcome,
+            Ok(stream) = tunnelled => {
+                self.tunnels.mark_only_route(&target.node);
+                Ok(stream)
+            }
+            else => Err(DialFailure::All(std::mem::take(&mut *failures.lock()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,150 @@
+//! `HTTPS_PROXY` and `NO_PROXY` for webhooks at URLs, as Go's `http.ProxyFromEnvironment` reads them. Services are never reached
+//! through a proxy.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use http::{Request, StatusCode, Uri};
+use http_body_util::Empty;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
+
+use super::{Location, Stream};
+
+/// The two variables.
+#[derive(Clone, Debug, Default)]
+pub struct ProxySettings {
+    pub https_proxy: String,
+    pub no_proxy: String,
+}
+
+impl ProxySettings {
+    pub fn from_environment() -> Self {
+        let first = |names: [&str; 2]| {
+            let mut values = names
+                .into_iter()
+                .filter_map(|name| std::env::var(name).ok());
+            values.find(|value| !value.is_empty()).unwrap_or_default()
+        };
+        Self {
+            https_proxy: first(["HTTPS_PROXY", "https_proxy"]),
+            no_proxy: first(["NO_PROXY", "no_proxy"]),
+        }
+    }
+
+    /// The proxy that leads to a server, if any.
+    pub fn proxy_for(&self, location: &Location) -> Option<Intercept> {
+        let Location::Host(_, port) = location else {
+            return None;
+        };
+        let host = location.server_name().to_ascii_lowercase();
+        if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
+            return None;
+        }
+        let entries = self
+            .no_proxy
+            .split(',')
+            .filter_map(|entry| for_port(entry.trim(), *port));
+        let no_proxy = entries.collect::<Vec<_>>().join(",").to_ascii_lowercase();
+        if no_proxy.split(',').any(|entry| entry == "*") {
+            return None;
+        }
+        let matcher = Matcher::builder()
+            .https(self.https_proxy.clone())
+            .no(no_proxy);
+        let url = format!("https://{}", location.authority()).to_ascii_lowercase();
+        matcher.build().intercept(&url.parse::<Uri>().ok()?)
+    }
+}
+
+/// An entry of `NO_PROXY` without what only Go knows: a port, and a star before a domain. None if it is for another port.
+fn for_port(entry: &str, port: u16) -> Option<&str> {
+    let host = match entry.rsplit_once(':') {
+        Some((host, only)) if !host.contains(':') || host.ends_with(']') => {
+            (only.parse() == Ok(port)).then_some(host.trim_matches(['[', ']']))?
+        }
+        _ => entry,
+    };
+    let domain = host.strip_prefix('*').filter(|rest| rest.starts_with('.'));
+    Some(domain.unwrap_or(host)).filter(|host| !host.is_empty())
+}
+
+/// Why a proxy does not lead to a server.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProxyError {
+    #[error("proxyconnect tcp: {0}")]
+    Unreachable(String),
+    #[error("proxyconnect tcp: the scheme {0} of HTTPS_PROXY is not supported: use http or https")]
+    Scheme(String),
+    #[error(
+        "the proxy responded to CONNECT with {0}: allow the webhook there, or add its host to NO_PROXY"
+    )]
+    Refused(StatusCode),
+}
+
+impl ProxyError {
+    pub(super) fn unreachable(error: impl std::fmt::Display) -> Self {
+        Self::Unreachable(error.to_string())
+    }
+}
+
+/// Asks the proxy at the other end of `stream` for a connection to `authority`.
+pub(super) async fn connect(
+    stream: Stream,
+    proxy: &Intercept,
+    authority: &str,
+) -> Result<Stream, ProxyError> {
+    let mut request = Request::connect(authority).header(HOST, authority);
+    if let Some(credentials) = proxy.basic_auth() {
+        request = request.header(PROXY_AUTHORIZATION, credentials);
+    }
+    let request = request
+        .body(Empty::<Bytes>::new())
+        .map_err(ProxyError::unreachable)?;
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(ProxyError::unreachable)?;
+    tokio::spawn(connection.with_upgrades());
+    let response = sender
+        .send_request(request)
+        .await
+        .map_err(ProxyError::unreachable)?;
+    if !response.status().is_success() {
+        return Err(ProxyError::Refused(response.status()));
+    }
+    let upgraded = hyper::upgrade::on(response)
+        .await
+        .map_err(ProxyError::unreachable)?;
+    Ok(Box::new(TokioIo::new(upgraded)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_proxy_is_read_as_go_reads_it() {
+        for (no_proxy, host, is_proxied) in [
+            ("", "hook.example", true),
+            ("", "localhost", false),
+            ("", "127.0.0.2", false),
+            ("", "[::1]", false),
+            ("*", "192.0.2.7", false),
+            ("other.example, Example", "hook.example", false),
+            ("*.example", "hook.example", false),
+            ("ook.example", "hook.example", true),
+            ("hook.example:443", "hook.example", false),
+            ("hook.example:8443", "hook.example", true),
+            ("192.0.2.0/24", "192.0.2.7", false),
+            ("2001:db8::/32", "[2001:db8::1]", false),
+            ("[2001:db8::1]:443", "[2001:db8::1]", false),
+        ] {
+            let settings = ProxySettings {
+                https_proxy: "proxy.example:3128".into(),
+                no_proxy: no_proxy.into(),
+            };
+            let proxy = settings.proxy_for(&Location::Host(host.into(), 443));
+            assert_eq!(proxy.is_some(), is_proxied, "{host} with {no_proxy}");
+        }
+    }
+}

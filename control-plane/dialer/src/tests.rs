@@ -1,0 +1,190 @@
+//! Which route a connection takes. Nodes are played by HTTP/2 servers that connect everything with one server, or refuse.
+
+use api_client::fake::Objects;
+use http::StatusCode;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+use super::*;
+
+fn dialer() -> Dialer {
+    Dialer::new(Arc::new(Objects::default()))
+}
+
+fn target(node: &str, address: SocketAddr) -> Target {
+    Target {
+        node: node.into(),
+        host: AllowedAddress::for_agent(address.ip()).expect("allowed"),
+        port: address.port(),
+    }
+}
+
+async fn read(connected: Result<Stream, DialError>) -> String {
+    let mut text = String::new();
+    let mut stream = connected.expect("connected");
+    stream.read_to_string(&mut text).await.expect("read");
+    text
+}
+
+/// A server on this machine that says who it is.
+async fn server(name: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("port");
+    let address = listener.local_addr().expect("address");
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.write_all(name.as_bytes()).await.expect("written");
+        }
+    });
+    address
+}
+
+async fn open_tunnel_to_a_pod(dialer: &Dialer, node: &'static str) {
+    let pod = server("pod").await;
+    dialer.add_tunnel(node, fake_servers::tunnel(StatusCode::OK, Some(pod)).await);
+}
+
+#[tokio::test]
+async fn a_master_without_a_node_takes_the_nodes_tunnel() {
+    let dialer = dialer();
+    let address = server("local").await;
+    open_tunnel_to_a_pod(&dialer, "a").await;
+    assert_eq!(
+        read(dialer.connect(&target("a", address)).await).await,
+        "pod"
+    );
+    // Nobody's node, and one that keeps no tunnel: an older agent, or a kubelet.
+    assert_eq!(
+        read(dialer.connect(&target("", address)).await).await,
+        "local"
+    );
+    assert_eq!(
+        read(dialer.connect(&target("b", address)).await).await,
+        "local"
+    );
+}
+
+#[tokio::test]
+async fn a_master_with_a_node_takes_its_own_network() {
+    let dialer = dialer();
+    dialer.join_pod_network();
+    open_tunnel_to_a_pod(&dialer, "a").await;
+    let address = server("local").await;
+    let connected = dialer.connect(&target("a", address)).await;
+    assert_eq!(read(connected).await, "local");
+}
+
+#[tokio::test]
+async fn an_address_that_the_node_forbids_is_dialed_directly() {
+    let dialer = dialer();
+    let address = server("local").await;
+    dialer.add_tunnel("a", fake_servers::tunnel(StatusCode::FORBIDDEN, None).await);
+    let connected = dialer.connect(&target("a", address)).await;
+    assert_eq!(read(connected).await, "local");
+    dialer.add_tunnel(
+        "b",
+        fake_servers::tunnel(StatusCode::BAD_GATEWAY, None).await,
+    );
+    let refused = dialer.connect(&target("b", address)).await.err();
+    let expect = format!("dial tcp {address}: the node responded with 502 Bad Gateway");
+    assert_eq!(refused.expect("refused").to_string(), expect);
+}
+
+#[tokio::test]
+async fn a_request_waits_for_the_tunnel_that_comes() {
+    let dialer = Arc::new(dialer());
+    let nobody = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
+    let (asking, asked) = (dialer.clone(), target("a", nobody));
+    let waiting = tokio::spawn(async move { asking.connect(&asked).await });
+    tokio::task::yield_now().await;
+    open_tunnel_to_a_pod(&dialer, "a").await;
+    assert_eq!(read(waiting.await.expect("no panic")).await, "pod");
+}
+
+#[tokio::test]
+async fn a_node_keeps_only_so_many_tunnels() {
+    let dialer = dialer();
+    open_tunnel_to_a_pod(&dialer, "a").await;
+    let first = dialer.tunnels.newest("a").expect("a tunnel");
+    for _ in 1..8 {
+        open_tunnel_to_a_pod(&dialer, "a").await;
+    }
+    assert!(!first.replaced.is_cancelled());
+    open_tunnel_to_a_pod(&dialer, "a").await;
+    assert!(first.replaced.is_cancelled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_waits_for_ever_for_a_tunnel() {
+    let address = "192.0.2.7:80".parse().expect("an address");
+    match dialer().tunnels.connect("a", address).await {
+        Err(error @ TunnelError::NoTunnel { .. }) => {
+            assert_eq!(
+                error.to_string(),
+                "node \"a\" has no open tunnel to this server"
+            );
+        }
+        _ => panic!("connected with nothing"),
+    }
+}
+
+#[test]
+fn services_lead_to_what_is_ready() {
+    let objects = Objects::default();
+    let ports = json!([{"name": "web", "port": 443}, {"name": "other", "port": 80}]);
+    let service = json!({"metadata": {"namespace": "n", "name": "s"}, "spec": {"ports": ports}});
+    objects.put("", "services", service);
+    let pod = json!({
+        "metadata": {"namespace": "n", "name": "p"},
+        "spec": {"nodeName": "worker"}, "status": {"podIP": "10.42.1.7"},
+    });
+    objects.put("", "pods", pod);
+    let objects = Arc::new(objects);
+    let dialer = Dialer::new(objects.clone());
+    let found = |port| match dialer.service("n", "s", port) {
+        Ok(target) => format!("{} on {:?}", target.address(), target.node),
+        Err(status) => format!("{} {}", status.code, status.message),
+    };
+    let lead = |address: &str, ready: bool, target: serde_json::Value| {
+        let slice = json!({
+            "metadata": {"namespace": "n", "name": "s-1", "labels": {"kubernetes.io/service-name": "s"}},
+            "addressType": "IPv4", "ports": [{"name": "web", "port": 8443}],
+            "endpoints": [{"addresses": [address], "conditions": {"ready": ready}, "targetRef": target}],
+        });
+        objects.put("discovery.k8s.io", "endpointslices", slice);
+    };
+    let pod = json!({"kind": "Pod", "namespace": "n", "name": "p"});
+    let nothing = "503 no endpoints available for service \"s\"";
+    assert_eq!(found(443), nothing);
+    assert_eq!(found(1), "503 no service port 1 found for service \"s\"");
+    lead("10.42.1.7", true, pod.clone());
+    assert_eq!(found(443), "10.42.1.7:8443 on \"worker\"");
+    assert_eq!(found(80), nothing);
+    lead("10.42.1.7", false, pod.clone());
+    assert_eq!(found(443), nothing);
+    // Not the pod's address: whoever writes endpoints does not choose what a node is asked for.
+    lead("10.42.1.8", true, pod);
+    assert_eq!(found(443), nothing);
+    // Another machine, as a Service without a selector names it.
+    lead("192.0.2.7", true, serde_json::Value::Null);
+    assert_eq!(found(443), "192.0.2.7:8443 on \"\"");
+    lead("127.0.0.1", true, serde_json::Value::Null);
+    assert_eq!(found(443), nothing);
+}
+
+#[tokio::test]
+async fn a_service_that_stands_for_a_name_leads_to_no_server_of_this_machine() {
+    let objects = Objects::default();
+    let spec = json!({"type": "ExternalName", "externalName": "localhost"});
+    let service = json!({"metadata": {"namespace": "n", "name": "s"}, "spec": spec});
+    objects.put("", "services", service);
+    let location = Location::Service {
+        namespace: "n".into(),
+        name: "s".into(),
+        port: server("local").await.port(),
+    };
+    let tls = client_tls(Trust::SkipVerify, None).expect("TLS");
+    let connector = Connector::new(Arc::new(Dialer::new(Arc::new(objects))), location, tls);
+    let refused = connector.open().await.err().expect("refused");
+    assert_eq!(refused.to_string(), "no such host");
+}

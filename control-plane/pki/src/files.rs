@@ -1,0 +1,91 @@
+//! Reading and writing of PEM files: whole or not at all, keys for their owner only.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use atomic_file::Draft;
+use rcgen::KeyPair;
+
+use super::PkiError;
+
+pub const PRIVATE: u32 = 0o600;
+pub const PUBLIC: u32 = 0o644;
+
+fn error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> PkiError + 'a {
+    move |source| PkiError::File {
+        action,
+        path: path.to_owned(),
+        source,
+    }
+}
+
+pub fn create_dir(path: &Path) -> Result<(), PkiError> {
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(error("create", path))
+}
+
+pub fn read(path: &Path) -> Result<String, PkiError> {
+    text_file::read(path).map_err(error("read", path))
+}
+
+pub fn read_if_there(path: &Path) -> Result<Option<String>, PkiError> {
+    match text_file::read(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(source) if source.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(error("read", path)(source)),
+    }
+}
+
+/// A crash leaves the old or the new file.
+pub fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), PkiError> {
+    write_all(&[(path, data, mode)])
+}
+
+/// Replaces none before all are written, so that a full disk does not part a certificate from its key.
+pub(super) fn write_all(files: &[(&Path, &[u8], u32)]) -> Result<(), PkiError> {
+    let replace = || {
+        let mut drafts = Vec::new();
+        for (path, data, mode) in files {
+            let mut draft = Draft::create(path, *mode)?;
+            draft.append(data)?;
+            drafts.push(draft);
+        }
+        drafts.into_iter().try_for_each(Draft::finish)
+    };
+    replace().map_err(|failed: atomic_file::Error| error("write", &failed.path)(failed.source))
+}
+
+/// Removes the certificates in `dir` that are not of a CA.
+pub fn remove_leaves(dir: &Path) -> Result<(), PkiError> {
+    for entry in fs::read_dir(dir).map_err(error("read", dir))? {
+        let path = entry.map_err(error("read", dir))?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_ca = name.starts_with("ca") || name.contains("-ca");
+        if name.ends_with(".crt") && !is_ca {
+            fs::remove_file(&path).map_err(error("remove", &path))?;
+        }
+    }
+    Ok(())
+}
+
+/// The key pair `NAME.key`; made, with `NAME.pub` beside it, if there is none.
+pub fn key_or_create(dir: &Path, name: &str) -> Result<(), PkiError> {
+    let path = dir.join(format!("{name}.key"));
+    if read_if_there(&path)?.is_some() {
+        return Ok(());
+    }
+    let key = KeyPair::generate().map_err(|source| PkiError::Issue {
+        name: name.into(),
+        source,
+    })?;
+    write(
+        &dir.join(format!("{name}.pub")),
+        key.public_key_pem().as_bytes(),
+        PUBLIC,
+    )?;
+    write(&path, key.serialize_pem().as_bytes(), PRIVATE)
+}

@@ -1,0 +1,110 @@
+//! TLS of the API's port: a serving certificate that can be replaced while it is used, and a client certificate that is
+//! only proven to belong to the peer here (who it stands for is `client_trust`'s matter).
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/dynamiccertificates`.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use rustls::client::ResolvesClientCert;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use tls_verify::{ReloadableCaVerifier, RequestClientCert};
+
+use super::{KeyPairPem, PkiError};
+
+/// The current certificate, for serving or as a client.
+#[derive(Clone, Debug)]
+pub(super) struct LiveCertificate(Arc<ArcSwap<CertifiedKey>>);
+
+impl LiveCertificate {
+    pub(super) fn new(pair: &KeyPairPem) -> Result<Self, PkiError> {
+        Ok(Self(Arc::new(ArcSwap::from_pointee(certified_key(pair)?))))
+    }
+
+    /// New connections get this one.
+    pub(super) fn replace(&self, pair: &KeyPairPem) -> Result<(), PkiError> {
+        self.0.store(Arc::new(certified_key(pair)?));
+        Ok(())
+    }
+}
+
+impl ResolvesServerCert for LiveCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.load_full())
+    }
+}
+
+impl ResolvesClientCert for LiveCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.load_full())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// How the API server connects to others of the cluster: trusting `roots` only, showing `identity`.
+pub(super) fn client_config(
+    roots: &ReloadableCaVerifier,
+    identity: &LiveCertificate,
+) -> Result<Arc<ClientConfig>, PkiError> {
+    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(roots.clone()))
+        .with_client_cert_resolver(Arc::new(identity.clone()));
+    Ok(Arc::new(config))
+}
+
+fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
+    let pem =
+        |e: rustls::pki_types::pem::Error| PkiError::Tls(rustls::Error::General(e.to_string()));
+    let chain = CertificateDer::pem_slice_iter(pair.certificate.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(pem)?;
+    let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(pem)?;
+    Ok(CertifiedKey::new(
+        chain,
+        aws_lc_rs::sign::any_supported_type(&key)?,
+    ))
+}
+
+/// The configuration of the listener; `hints` are the subjects of the authorities whose certificates are of use here.
+pub(super) fn server_config(
+    serving: &LiveCertificate,
+    hints: Vec<Vec<u8>>,
+) -> Result<Arc<ServerConfig>, PkiError> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let verifier = RequestClientCert::new(hints.into_iter().map(DistinguishedName::from).collect());
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(Arc::new(serving.clone()));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// A listener whose clients must present a certificate of `ca`.
+pub(super) fn mutual_server_config(
+    serving: &LiveCertificate,
+    ca: &CertificateDer<'_>,
+) -> Result<Arc<ServerConfig>, PkiError> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.clone().into_owned())?;
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let verifier = verifier.map_err(|e| PkiError::Tls(rustls::Error::General(e.to_string())))?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(serving.clone()));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
