@@ -149,16 +149,18 @@ impl Agent {
         agent.runtime.spawn_tasks(tracker, stop);
         agent
             .tasks
-            .keep("sysctls-task", (), |()| kernel_settings::keep());
+            .keep_running("sysctls-task", (), |()| kernel_settings::keep_running());
         network::start(&agent, host_ports_now);
         agent.start_node();
-        let kept = joined.as_ref().map(|(enrolled, _)| enrolled.servers_file());
-        let known = (agent.services.clone(), agent.servers.clone(), kept);
-        agent
-            .tasks
-            .keep("servers-watch", known, |(services, servers, kept)| {
-                known_servers::watch(services, servers, kept)
-            });
+        let servers_path = joined.as_ref().map(|(enrolled, _)| enrolled.servers_file());
+        let watch_state = (agent.services.clone(), agent.servers.clone(), servers_path);
+        agent.tasks.keep_running(
+            "servers-watch",
+            watch_state,
+            |(services, servers, servers_path)| {
+                known_servers::watch(services, servers, servers_path)
+            },
+        );
         if let Some((enrolled, settings)) = joined {
             agent.start_enrolled(enrolled, settings);
         }
@@ -168,9 +170,9 @@ impl Agent {
     /// Starts what keeps the Node, its status and its Lease true.
     fn start_node(&self) {
         let (config, tasks) = (&self.config, &self.tasks);
-        tasks.keep("disk-task", config.clone(), probe_disk);
+        tasks.keep_running("disk-task", config.clone(), probe_disk);
         let registrar = (self.registrar.clone(), tasks.clone());
-        tasks.keep("node-watch", registrar, |(registrar, tasks)| {
+        tasks.keep_running("node-watch", registrar, |(registrar, tasks)| {
             registrar.run(tasks)
         });
         let lease = LeaseHolder {
@@ -181,7 +183,7 @@ impl Agent {
             contact: self.contact.clone(),
             check: api::check(&config.health),
         };
-        tasks.keep("node-lease", lease, LeaseHolder::run);
+        tasks.keep_running("node-lease", lease, LeaseHolder::run);
         let heartbeat = Heartbeat {
             client: self.client.clone(),
             config: config.clone(),
@@ -191,7 +193,7 @@ impl Agent {
             runtime_features: self.runtime_features.clone(),
             registration: self.registrar.state.subscribe(),
         };
-        tasks.keep("node-status", heartbeat, Heartbeat::run);
+        tasks.keep_running("node-status", heartbeat, Heartbeat::run);
     }
 
     /// Starts what keeps the certificates and settings of a node that joined by a token.
@@ -199,19 +201,19 @@ impl Agent {
         let tasks = &self.tasks;
         let state = (enrolled.clone(), self.client.clone(), tasks.clone());
         let (servers, registrar) = (self.servers.clone(), self.registrar.clone());
-        tasks.keep(
+        tasks.keep_running(
             "join-task",
             state.clone(),
             move |(enrolled, client, tasks)| enrolled.keep_joined(client, servers.clone(), tasks),
         );
-        tasks.keep(
+        tasks.keep_running(
             "settings-watch",
             state.clone(),
             move |(enrolled, client, tasks)| {
                 enrolled.follow_settings(client, settings.clone(), tasks)
             },
         );
-        tasks.keep("renewal-task", state, move |(enrolled, client, _)| {
+        tasks.keep_running("renewal-task", state, move |(enrolled, client, _)| {
             let registrar = registrar.clone();
             async move {
                 registrar.registered().await;

@@ -51,7 +51,7 @@ impl Recorder {
     pub(crate) fn start(client: kube::Client, host: &str, tasks: &Tasks) -> Recorder {
         let (queue, queued) = mpsc::channel(QUEUE_LIMIT);
         let state = (client, host.to_owned(), Arc::new(Mutex::new(queued)));
-        tasks.keep("events", state, |(client, host, queued)| async move {
+        tasks.keep_running("events", state, |(client, host, queued)| async move {
             let sender = Sender {
                 client,
                 host,

@@ -118,8 +118,8 @@ where
             let (namespace, name) = key;
             return Err(CacheError::NotRegistered { namespace, name });
         };
-        let known = tokio::time::timeout(SYNC_TIMEOUT, receiver.wait_for(Option::is_some)).await;
-        match known {
+        let synced = tokio::time::timeout(SYNC_TIMEOUT, receiver.wait_for(Option::is_some)).await;
+        match synced {
             Ok(Ok(value)) => Ok(value.clone().flatten()),
             _ => Err(CacheError::NotSynced {
                 kind: K::kind(&()).to_lowercase(),

@@ -76,14 +76,14 @@ pub(crate) async fn bind(config: &AgentConfig) -> Result<Listeners, AgentError> 
         [0u8; 4].into()
     };
     let open = |port| connections::bind(SocketAddr::from((unspecified, port)));
-    let wanted = async |port| match port {
+    let bind_optional = async |port| match port {
         0 => Ok(None),
         port => open(port).await.map(Some),
     };
     Ok(Listeners {
         tls: open(config.kubelet_port).await?,
-        read_only: wanted(config.read_only_port).await?,
-        cadvisor: wanted(config.cadvisor_port).await?,
+        read_only: bind_optional(config.read_only_port).await?,
+        cadvisor: bind_optional(config.cadvisor_port).await?,
     })
 }
 

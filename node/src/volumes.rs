@@ -56,7 +56,8 @@ use crate::pod::spec;
 use claims::Claims;
 use csi::CsiNode;
 use driver::{Driver, Drivers};
-use error::{Cause, Failure, MountError};
+pub(crate) use error::MountError;
+use error::{Cause, Failure};
 use kubelet_dir::KubeletDir;
 use plugins::Request;
 

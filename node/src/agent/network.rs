@@ -26,7 +26,7 @@ impl NodeAgent for Callbacks {
     }
 
     fn set_dns_redirects(&self, redirects: Vec<HostPort>) {
-        self.host_ports.lead("cluster DNS", redirects);
+        self.host_ports.set_for_service("cluster DNS", redirects);
     }
 
     fn record_service_warning(

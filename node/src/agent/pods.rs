@@ -65,8 +65,8 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     tasks.supervise("volumes-task", shared.volumes.clone(), Volumes::run);
     tasks.supervise("volume-capacity", shared.clone(), volumes::publish_capacity);
     let pods = Pods::new(shared.clone(), tasks.stop.clone());
-    tasks.keep("pod-watch", pods.clone(), Pods::run);
-    tasks.keep("clock-watch", pods.clone(), Pods::watch_clock_steps);
+    tasks.keep_running("pod-watch", pods.clone(), Pods::run);
+    tasks.keep_running("clock-watch", pods.clone(), Pods::watch_clock_steps);
     let events = (shared.cri.clone(), pods.clone());
     tasks.supervise("pleg", events, |(cri, pods), stop| {
         pleg::run(cri, pods, stop)

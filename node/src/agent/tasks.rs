@@ -24,7 +24,7 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// None yet, and where [`Self::end`] is heard.
+    /// An empty set, and the receiver of [`Self::end`].
     pub(crate) fn new(health: Health, stop: CancellationToken) -> (Self, mpsc::Receiver<Outcome>) {
         let (outcome, ended) = mpsc::channel(1);
         let tasks = Self {
@@ -36,8 +36,8 @@ impl Tasks {
         (tasks, ended)
     }
 
-    /// Runs what `start` makes of a copy of `state`, again whenever it ends or panics. It is dropped at the stop.
-    pub(crate) fn keep<S, F>(
+    /// Runs `start` with a clone of `state`, and restarts it whenever it ends or panics. It is dropped at shutdown.
+    pub(crate) fn keep_running<S, F>(
         &self,
         name: &'static str,
         state: S,
@@ -52,7 +52,7 @@ impl Tasks {
         self.tracker.spawn(check.keep_running(stop, start));
     }
 
-    /// As [`Self::keep`], for a task that is handed the stop and ends in order.
+    /// As [`Self::keep_running`], for a task that gets the cancellation token and shuts down gracefully.
     pub(crate) fn supervise<S, F>(
         &self,
         name: &'static str,

@@ -42,7 +42,7 @@ pub(crate) async fn reconcile(agent_dir: PathBuf, cri: Cri) {
         let leases = read(&dir);
         let is_settled = !cri.gate().is_creating_sandbox() && cri.gate().lists_are_complete();
         if is_settled
-            && let Ok(now) = look(&cri, &sandboxes).await
+            && let Ok(now) = list_sandboxes_with_ips(&cri, &sandboxes).await
             && cri.gate().lists_are_complete()
         {
             sandboxes = now;
@@ -82,11 +82,14 @@ fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
 }
 
 /// The sandboxes as they are now. An address is asked for once.
-async fn look(cri: &Cri, known: &Sandboxes) -> Result<Sandboxes, tonic::Status> {
+async fn list_sandboxes_with_ips(
+    cri: &Cri,
+    cached: &Sandboxes,
+) -> Result<Sandboxes, tonic::Status> {
     let mut sandboxes = Sandboxes::new();
     for sandbox in cri.list_sandboxes(&[]).await? {
         let is_ready = sandbox.state() == PodSandboxState::SandboxReady;
-        let address = match known.get(&sandbox.id) {
+        let address = match cached.get(&sandbox.id) {
             Some(address) => address.filter(|_| is_ready),
             None if is_ready => {
                 let status = cri.sandbox_status(&sandbox.id).await?;

@@ -59,9 +59,9 @@ pub(crate) fn parse(line: &[u8]) -> Option<Entry<'_>> {
     let stream = std::str::from_utf8(parts.next()?).ok()?;
     let tags = parts.next()?;
     let text = parts.next().unwrap_or_default();
-    let known = matches!(stream, "stdout" | "stderr") && time.len() >= 20;
+    let is_valid = matches!(stream, "stdout" | "stderr") && time.len() >= 20;
     let partial = tags.split(|b| *b == b':').next() == Some(b"P");
-    known.then_some(Entry {
+    is_valid.then_some(Entry {
         time,
         stream,
         partial,

@@ -78,13 +78,13 @@ impl UserIds {
     /// Ranges of pods with a directory below `pods_dir`; those of an earlier run of the agent are still theirs.
     pub(crate) fn new(pods_dir: &Path) -> UserIds {
         let entries = std::fs::read_dir(pods_dir).into_iter().flatten().flatten();
-        let known = entries.filter_map(|entry| {
+        let restored = entries.filter_map(|entry| {
             let text = std::fs::read(entry.path().join(FILE_NAME)).ok()?;
             let mappings: Mappings = serde_json::from_slice(&text).ok()?;
             Some((entry.file_name().into_string().ok()?, mappings.first()?))
         });
         UserIds {
-            used: Mutex::new(known.collect()),
+            used: Mutex::new(restored.collect()),
             pods_dir: pods_dir.to_path_buf(),
         }
     }

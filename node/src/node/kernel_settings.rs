@@ -33,7 +33,7 @@ pub(crate) fn apply() {
 }
 
 /// Sets them again whenever somebody changes them, for ever. What the kernel refuses was logged by [`apply`].
-pub(crate) async fn keep() {
+pub(crate) async fn keep_running() {
     loop {
         tokio::time::sleep(PERIOD).await;
         for (name, value) in SETTINGS {

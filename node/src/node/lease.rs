@@ -48,27 +48,29 @@ impl LeaseHolder {
     /// Never returns. Without a Node it only reads.
     pub(crate) async fn run(mut self) {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), NAMESPACE);
-        let (mut held, mut renewed, mut failing_since) = (None, None::<Instant>, None);
+        let (mut cached_lease, mut renewed, mut failing_since) = (None, None::<Instant>, None);
         loop {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             let node = self.registration.borrow_and_update().node();
             let is_due = renewed.is_none_or(|at| at.elapsed() >= 2 * PERIOD);
             let outcome = match node.as_deref().filter(|_| is_due) {
                 Some(node) => {
-                    let outcome = self.timed(self.renew(&api, node, held.take())).await;
-                    renewed = outcome.is_ok().then_some(asked);
+                    let outcome = self
+                        .timed(self.renew(&api, node, cached_lease.take()))
+                        .await;
+                    renewed = outcome.is_ok().then_some(sent_at);
                     outcome.map(Some)
                 }
                 None => self.timed(api.get_opt(&self.name)).await,
             };
             let pause = match outcome {
                 Ok(lease) => {
-                    (held, failing_since) = (lease, None);
+                    (cached_lease, failing_since) = (lease, None);
                     self.check.pass();
                     if let Some((contact, at)) = self.contact.as_ref().zip(renewed) {
                         contact.made(at);
                     }
-                    PERIOD.saturating_sub(asked.elapsed())
+                    PERIOD.saturating_sub(sent_at.elapsed())
                 }
                 Err(error) => {
                     api::report(&self.check, "the node's Lease", &error);
@@ -76,7 +78,7 @@ impl LeaseHolder {
                     if failing_since.is_none() && api::code(&error) == Some(401) {
                         self.servers.reconnect();
                     }
-                    if failing_since.get_or_insert(asked).elapsed() >= FAIL_OVER_AFTER {
+                    if failing_since.get_or_insert(sent_at).elapsed() >= FAIL_OVER_AFTER {
                         self.servers.fail_over(&error);
                         failing_since = None;
                     }
@@ -110,10 +112,10 @@ impl LeaseHolder {
         &self,
         api: &Api<Lease>,
         node: &Node,
-        held: Option<Lease>,
+        cached_lease: Option<Lease>,
     ) -> kube::Result<Lease> {
         let params = PostParams::default();
-        if let Some(lease) = held {
+        if let Some(lease) = cached_lease {
             match api
                 .replace(&self.name, &params, &renewed(lease, node))
                 .await
@@ -134,9 +136,9 @@ impl LeaseHolder {
     /// Masters that refuse the Lease because they cannot write cannot give the node's pods to others either.
     async fn postpone_fencing(&self) {
         let Some(contact) = &self.contact else { return };
-        let (nodes, asked) = (Api::<Node>::all(self.client.clone()), Instant::now());
+        let (nodes, sent_at) = (Api::<Node>::all(self.client.clone()), Instant::now());
         if let Ok(Ok(node)) = timeout(SLOW_CALL_THRESHOLD, nodes.get(&self.name)).await {
-            contact.read_node(&node, asked);
+            contact.read_node(&node, sent_at);
         }
     }
 }

@@ -13,7 +13,7 @@ pub(super) enum ConfigError {
     #[error(transparent)]
     Env(#[from] EnvError),
     #[error(transparent)]
-    Mount(#[from] MountError),
+    Mount(#[from] VolumeMountError),
     #[error(transparent)]
     NonRoot(#[from] NonRootError),
     #[error(transparent)]
@@ -22,7 +22,7 @@ pub(super) enum ConfigError {
 
 /// Why a volume cannot be given to a container.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum MountError {
+pub(super) enum VolumeMountError {
     #[error("volume \"{0}\" is not mounted")]
     NotMounted(String),
     #[error("error DevicePath `{0}` must be an absolute path")]
@@ -46,7 +46,7 @@ pub(super) enum MountError {
     RecursiveReadOnly(#[from] RecursiveReadOnlyError),
     /// Binding a subPath or setting mount propagation failed.
     #[error(transparent)]
-    Volume(Box<dyn std::error::Error + Send + Sync>),
+    Volume(#[from] crate::volumes::MountError),
     #[error("failed to write {}: {source}", path.display())]
     Write {
         path: PathBuf,

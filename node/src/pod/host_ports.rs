@@ -49,7 +49,7 @@ impl HostPorts {
     }
 
     /// Sets the ports of the node's own service of that name.
-    pub(crate) fn lead(&self, name: &str, ports: Vec<HostPort>) {
+    pub(crate) fn set_for_service(&self, name: &str, ports: Vec<HostPort>) {
         self.replace(name, ports);
     }
 

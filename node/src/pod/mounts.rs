@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 
-use super::error::{MountError, RecursiveReadOnlyError};
+use super::error::{RecursiveReadOnlyError, VolumeMountError};
 use super::images::Images;
 use super::{nested_mounts, spec};
 use crate::kuberuntime::container_config::termination_message_path;
@@ -76,10 +76,10 @@ fn by_runtime(
     mount: &VolumeMount,
     image: &cri::ImageSpec,
     subpath: Option<String>,
-) -> Result<cri::Mount, MountError> {
+) -> Result<cri::Mount, VolumeMountError> {
     if let Some(subpath) = subpath {
         let volume = mount.name.clone();
-        return Err(MountError::ImageSubPath { subpath, volume });
+        return Err(VolumeMountError::ImageSubPath { subpath, volume });
     }
     Ok(cri::Mount {
         container_path: container_path(mount),
@@ -93,16 +93,16 @@ fn by_runtime(
 pub(super) fn devices(
     container: &Container,
     mounted: &Mounted,
-) -> Result<Vec<cri::Device>, MountError> {
+) -> Result<Vec<cri::Device>, VolumeMountError> {
     let all = container.volume_devices.iter().flatten();
     let device = |volume_device: &VolumeDevice| {
         let (name, path) = (&volume_device.name, &volume_device.device_path);
         if !path.starts_with('/') {
-            return Err(MountError::RelativeDevicePath(path.clone()));
+            return Err(VolumeMountError::RelativeDevicePath(path.clone()));
         }
         let found = mounted.paths.get(name);
         let found = found.filter(|_| mounted.devices.contains(name));
-        let found = found.ok_or_else(|| MountError::DeviceNotFound {
+        let found = found.ok_or_else(|| VolumeMountError::DeviceNotFound {
             volume: name.clone(),
             container: container.name.clone(),
         })?;
@@ -118,7 +118,7 @@ pub(super) fn devices(
 
 impl Mounts<'_> {
     /// All mounts in order. Touches the disk: not for a runtime thread.
-    pub(super) fn prepare(&self) -> Result<Vec<cri::Mount>, MountError> {
+    pub(super) fn prepare(&self) -> Result<Vec<cri::Mount>, VolumeMountError> {
         let mut mounts = Vec::new();
         for (index, mount) in self.container.volume_mounts.iter().flatten().enumerate() {
             mounts.push(self.volume(index, mount)?);
@@ -137,13 +137,13 @@ impl Mounts<'_> {
     }
 
     /// `mounts` are those of the container's volumes, in their order.
-    fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), MountError> {
+    fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), VolumeMountError> {
         let volumes = spec::volumes(self.pod);
         for (volume_mount, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
             let name = &volume_mount.name;
             if volumes.iter().any(|v| v.name == *name && is_content(v)) {
                 nested_mounts::make_mount_points(outer, mounts).map_err(|source| {
-                    MountError::NestedMountPoints {
+                    VolumeMountError::NestedMountPoints {
                         volume: name.clone(),
                         source,
                     }
@@ -153,14 +153,14 @@ impl Mounts<'_> {
         Ok(())
     }
 
-    fn volume(&self, index: usize, mount: &VolumeMount) -> Result<cri::Mount, MountError> {
+    fn volume(&self, index: usize, mount: &VolumeMount) -> Result<cri::Mount, VolumeMountError> {
         let subpath = self.subpath(mount)?;
         let mut path = match self.images.get(&mount.name) {
             Some(ImageSource::Mounted(path)) => path,
             Some(ImageSource::Runtime(image)) => return by_runtime(mount, image, subpath),
             None => {
                 let volume = self.mounted.paths.get(&mount.name);
-                volume.ok_or_else(|| MountError::NotMounted(mount.name.clone()))?
+                volume.ok_or_else(|| VolumeMountError::NotMounted(mount.name.clone()))?
             }
         }
         .clone();
@@ -170,8 +170,7 @@ impl Mounts<'_> {
                 .join("volume-subpaths")
                 .join(&mount.name)
                 .join(&self.container.name);
-            path = bind_subpath(&path, &subpath, &bind_dir.join(index.to_string()))
-                .map_err(|error| MountError::Volume(error.into()))?;
+            path = bind_subpath(&path, &subpath, &bind_dir.join(index.to_string()))?;
         }
         let propagation = match mount.mount_propagation.as_deref() {
             Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
@@ -192,7 +191,7 @@ impl Mounts<'_> {
             }
         };
         if propagation != cri::MountPropagation::PropagationPrivate {
-            share(&path).map_err(|error| MountError::Volume(error.into()))?;
+            share(&path)?;
         }
         Ok(cri::Mount {
             container_path: container_path(mount),
@@ -207,7 +206,7 @@ impl Mounts<'_> {
         })
     }
 
-    fn subpath(&self, mount: &VolumeMount) -> Result<Option<String>, MountError> {
+    fn subpath(&self, mount: &VolumeMount) -> Result<Option<String>, VolumeMountError> {
         let expression = mount.sub_path_expr.as_deref().filter(|e| !e.is_empty());
         let plain = mount.sub_path.clone().filter(|s| !s.is_empty());
         let subpath = match expression {
@@ -225,26 +224,26 @@ impl Mounts<'_> {
                 };
                 let expanded = expand(expression, lookup);
                 if missing.get() {
-                    return Err(MountError::SubPathExpr(expression.into()));
+                    return Err(VolumeMountError::SubPathExpr(expression.into()));
                 }
                 Some(expanded)
             }
             None => plain,
         };
         match subpath {
-            Some(path) if path.starts_with('/') => Err(MountError::AbsoluteSubPath(path)),
+            Some(path) if path.starts_with('/') => Err(VolumeMountError::AbsoluteSubPath(path)),
             Some(path) if path.split('/').any(|p| p == "..") => {
-                Err(MountError::SubPathBacksteps(path))
+                Err(VolumeMountError::SubPathBacksteps(path))
             }
             other => Ok(other),
         }
     }
 
-    fn hosts(&self) -> Result<cri::Mount, MountError> {
+    fn hosts(&self) -> Result<cri::Mount, VolumeMountError> {
         let host = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = resolv::hosts_file(self.pod, self.pod_ips, &host, self.cluster_domain);
         let path = self.pod_dir.join("etc-hosts");
-        write_if_changed(&path, &text, 0o644).map_err(|source| MountError::Write {
+        write_if_changed(&path, &text, 0o644).map_err(|source| VolumeMountError::Write {
             path: path.clone(),
             source,
         })?;
@@ -255,13 +254,13 @@ impl Mounts<'_> {
         })
     }
 
-    fn termination_log(&self) -> Result<cri::Mount, MountError> {
+    fn termination_log(&self) -> Result<cri::Mount, VolumeMountError> {
         let directory = self.pod_dir.join("containers").join(&self.container.name);
 
         let path = directory.join(format!("termination-{}", self.restart_count));
         // A left-over of a failed start must not speak for this one.
         let _ = std::fs::remove_file(&path);
-        write_if_changed(&path, "", 0o666).map_err(|source| MountError::Write {
+        write_if_changed(&path, "", 0o666).map_err(|source| VolumeMountError::Write {
             path: path.clone(),
             source,
         })?;

@@ -127,7 +127,7 @@ impl Worker {
     async fn stop_all(&mut self, pod: &Arc<Pod>, grace: i64, gone: bool) -> bool {
         let same = |r: &&KillRetry| (r.grace, r.gone) == (grace, gone);
         let last = self.kill_retry.as_ref().filter(same);
-        if last.is_some_and(|r| r.at > Timestamp::now()) || !self.look().await {
+        if last.is_some_and(|r| r.at > Timestamp::now()) || !self.refresh_observed().await {
             return false;
         }
         if !gone {
@@ -159,7 +159,7 @@ impl Worker {
             return false;
         }
         self.kill_retry = None;
-        let is_stopped = self.look().await && self.observed.running().next().is_none();
+        let is_stopped = self.refresh_observed().await && self.observed.running().next().is_none();
         if is_stopped && !gone && !self.observed.terminating {
             // The final phase does not wait for the volumes.
             self.report(pod, Timestamp::now());
@@ -219,7 +219,7 @@ impl Worker {
                     () = &mut sooner => break,
                     errors = &mut killing => return errors,
                     () = runtime_changed.notified() => {
-                        if self.look().await && !gone {
+                        if self.refresh_observed().await && !gone {
                             self.report(pod, Timestamp::now());
                         }
                     }

@@ -93,7 +93,7 @@ pub(crate) struct Worker {
     /// When resources that could not be set may be tried again.
     pub(super) resize_at: Option<Timestamp>,
     /// Crash holds already reported, by container.
-    held: BTreeMap<String, Timestamp>,
+    reported_backoffs: BTreeMap<String, Timestamp>,
     /// When a volume or the sandbox may be tried again, and how long to wait after that.
     pub(super) retry: Option<(Timestamp, SignedDuration)>,
 }
@@ -127,7 +127,7 @@ impl Worker {
             kill_retry: None,
             clean_up_retry: None,
             resize_at: None,
-            held: BTreeMap::new(),
+            reported_backoffs: BTreeMap::new(),
             retry: None,
             shared,
             desired,
@@ -189,7 +189,7 @@ impl Worker {
     }
 
     /// Brings observations up to date; false if the runtime does not respond.
-    pub(super) async fn look(&mut self) -> bool {
+    pub(super) async fn refresh_observed(&mut self) -> bool {
         match self.observer.observe().await {
             Ok((sandboxes, containers)) => {
                 let is_there = |id: &String| sandboxes.iter().any(|s| s.id == *id);
@@ -237,7 +237,7 @@ impl Worker {
             return self.finish(pod).await;
         }
         let is_complete = self.shared.cri.gate().lists_are_complete();
-        if !self.look().await {
+        if !self.refresh_observed().await {
             return Next::Wait(Some(now + RUNTIME_RETRY));
         }
         let pod = &self.allocate(pod);
@@ -269,7 +269,7 @@ impl Worker {
             .unwrap_or_default();
         self.probes.sync(pod, &self.observed.containers, &pod_ip);
         let actions = decide(pod, &self.observed, now);
-        let (steps, wake_at) = self.hold_back(pod, actions, now);
+        let (steps, wake_at) = self.defer_until_due(pod, actions, now);
         self.forget_waiting();
         self.report(pod, now);
         if steps.contains(&Action::Finish) {
@@ -336,7 +336,7 @@ impl Worker {
     }
 
     /// Removes the steps whose time has not come, and says when it comes.
-    fn hold_back(
+    fn defer_until_due(
         &mut self,
         pod: &Pod,
         actions: Vec<Action>,
@@ -352,7 +352,7 @@ impl Worker {
                     waiting,
                 } => {
                     wake_at = [wake_at, Some(until)].into_iter().flatten().min();
-                    if self.held.insert(name.clone(), until) != Some(until) {
+                    if self.reported_backoffs.insert(name.clone(), until) != Some(until) {
                         let message = format!(
                             "Back-off restarting failed container {name} in pod {}",
                             spec::format_pod(pod)

@@ -150,8 +150,8 @@ impl Allocations {
     pub(crate) fn cpu_millis(&self) -> (i64, i64) {
         let state = self.state.lock();
         let burstable = |e: &&Entry| resources::qos_class(&e.pod) == QosClass::Burstable;
-        let asked = state.pods.values().filter(burstable).map(requests);
-        let sum = asked.fold(0i64, |sum, one| sum.saturating_add(one.cpu));
+        let burstable_requests = state.pods.values().filter(burstable).map(requests);
+        let sum = burstable_requests.fold(0i64, |sum, one| sum.saturating_add(one.cpu));
         (self.capacity.cpu, sum)
     }
 
@@ -231,7 +231,7 @@ impl Allocations {
             actuated: entry.allocation.actuated.clone(),
             resizing: entry.pod.metadata.generation.or(Some(0)),
         };
-        let kept = fits.and_then(|()| {
+        let saved = fits.and_then(|()| {
             write(&self.pods_dir.join(uid), &next).map_err(|e| {
                 waiting(
                     "Deferred",
@@ -239,7 +239,7 @@ impl Allocations {
                 )
             })
         });
-        match kept {
+        match saved {
             Ok(()) => {
                 entry.allocation = next;
                 entry.pending = None;

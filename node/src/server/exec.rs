@@ -205,8 +205,8 @@ async fn stream(
     // Who offers protocols and none that is spoken would not understand the others.
     let offers_others = selected.is_none() && parts.headers.contains_key(SEC_WEBSOCKET_PROTOCOL);
     let Some(protocol) = Protocol::named(selected).filter(|_| !offers_others) else {
-        let known = PROTOCOLS.map(|protocol| protocol.name).join(", ");
-        let message = format!("requested protocol(s) are not supported; supports {known}");
+        let supported = PROTOCOLS.map(|protocol| protocol.name).join(", ");
+        let message = format!("requested protocol(s) are not supported; supports {supported}");
         return error_response(StatusCode::BAD_REQUEST, message);
     };
     let session = match Session::open(&url, &options).await {

@@ -95,8 +95,8 @@ impl Reader {
         file.seek(SeekFrom::Start(start)).await?;
         if watch.is_none() {
             // What is written meanwhile was not asked for.
-            let mut asked = file.take(length - start);
-            return self.drain(&mut asked).await.map(drop);
+            let mut range = file.take(length - start);
+            return self.drain(&mut range).await.map(drop);
         }
         let mut ask = true;
         loop {

@@ -46,14 +46,14 @@ pub(super) async fn handle(
 async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value, Status> {
     let made = match name {
         "create" => {
-            let wanted = VolumeRequest {
+            let volume_request = VolumeRequest {
                 handle: call.handle,
                 bytes: call.bytes,
                 fs_type: call.fs_type,
                 block: call.block,
                 claim: call.claim,
             };
-            volumes.create(wanted).await?
+            volumes.create(volume_request).await?
         }
         "expand" => volumes.expand(&call.handle, call.bytes).await?,
         "delete" => {

@@ -51,8 +51,8 @@ impl Samples {
             let shortest = SignedDuration::try_from(MIN_WINDOW).unwrap_or_default();
             (shortest..=MAX_SAMPLE_AGE).contains(&age(s))
         });
-        let wanted = usable.clone().rfind(|s| age(s) >= PREFERRED_WINDOW);
-        wanted.or_else(|| usable.next()).cloned()
+        let preferred = usable.clone().rfind(|s| age(s) >= PREFERRED_WINDOW);
+        preferred.or_else(|| usable.next()).cloned()
     }
 
     /// Keeps a sample, but not many of one second.

@@ -129,13 +129,13 @@ fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
     let paths = plugins.flat_map(|plugin| entries(&plugin.path()).map(|volume| volume.path()));
     let volume = |path: PathBuf| {
         let name = path.file_name()?.to_str()?.to_owned();
-        let asked = spec::volumes(pod).iter().find(|v| v.name == name)?;
-        let claim = asked.persistent_volume_claim.as_ref();
-        let on_disk = asked.empty_dir.as_ref();
+        let volume_spec = spec::volumes(pod).iter().find(|v| v.name == name)?;
+        let claim = volume_spec.persistent_volume_claim.as_ref();
+        let on_disk = volume_spec.empty_dir.as_ref();
         let on_disk = on_disk.is_some_and(|e| e.medium.as_deref().unwrap_or_default().is_empty());
         Some(Volume {
             claim: claim.map(|claim| claim.claim_name.clone()),
-            ephemeral: on_disk || asked.config_map.is_some(),
+            ephemeral: on_disk || volume_spec.config_map.is_some(),
             disk: Filesystem::read(&path),
             size: None,
             condition_message: None,
@@ -166,24 +166,24 @@ impl Sizes {
             let _ = std::thread::Builder::new().spawn(count);
             let _ = tokio::time::timeout(REQUEST_WAIT_TIMEOUT, counted).await;
         }
-        let known = self.0.lock();
+        let cache = self.0.lock();
         for volume in volumes {
-            volume.size = known.get(&volume.path).and_then(|(_, size)| *size);
+            volume.size = cache.get(&volume.path).and_then(|(_, size)| *size);
         }
     }
 
     /// Those to count now. They are marked, so that nobody else does; what nobody asks for is forgotten.
     fn due<'a>(&self, paths: impl Iterator<Item = &'a Path>, now: Instant) -> Vec<PathBuf> {
-        let mut known = self.0.lock();
-        known.retain(|_, (at, _)| now.duration_since(*at) < UNUSED_TTL);
+        let mut cache = self.0.lock();
+        cache.retain(|_, (at, _)| now.duration_since(*at) < UNUSED_TTL);
         let is_due = |path: &&Path| {
-            let counted = known.get(*path);
+            let counted = cache.get(*path);
             counted.is_none_or(|(at, _)| now.duration_since(*at) >= STATS_TTL)
         };
         let due: Vec<PathBuf> = paths.filter(is_due).map(Path::to_path_buf).collect();
         for path in &due {
-            let last = known.get(path).and_then(|(_, size)| *size);
-            known.insert(path.clone(), (now + COUNT_TIMEOUT, last));
+            let last = cache.get(path).and_then(|(_, size)| *size);
+            cache.insert(path.clone(), (now + COUNT_TIMEOUT, last));
         }
         due
     }
