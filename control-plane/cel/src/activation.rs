@@ -1,4 +1,6 @@
 //! The values of variables while an expression runs.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/interpreter/activation.go`.
 
 use std::cell::{Cell, OnceCell};
 

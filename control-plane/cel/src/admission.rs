@@ -1,4 +1,6 @@
 //! The variables that admission gives to expressions: those of policies, and the match conditions of webhooks.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel/compile.go`.
 
 use std::sync::Arc;
 

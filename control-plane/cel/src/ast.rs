@@ -1,8 +1,10 @@
 //! Expressions as trees. Macros such as `all` and `map` are nodes of their own, not what upstream expands them to.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/common/ast`.
 
 use crate::value::Value;
 
-/// Names a node; its place in the source and its type are found by it.
+/// Names a node; its position in the source and its type are found by it.
 pub(crate) type Id = u32;
 
 #[derive(Debug)]
@@ -13,7 +15,7 @@ pub(crate) struct Expression {
 
 #[derive(Debug)]
 pub(crate) enum Kind {
-    /// Where a syntax error was told.
+    /// Where a syntax error was reported.
     Missing,
     Literal(Value<'static>),
     Name(String),
@@ -74,7 +76,7 @@ pub(crate) struct Field {
 #[derive(Debug)]
 pub(crate) struct Fold {
     pub(crate) range: Expression,
-    /// The variable for an item or a key; where there are two, for its place or its key.
+    /// The variable for an item or a key; where there are two, for its position or its key.
     pub(crate) first: String,
     pub(crate) second: Option<String>,
     pub(crate) kind: FoldKind,

@@ -1,16 +1,18 @@
 //! What expressions ask an authorizer: `authorizer.group('apps').resource('deployments').check('get').allowed()`.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/library/authz.go`.
 
 use std::fmt;
 use std::sync::Arc;
 
 /// Decides what a user may do. Whoever evaluates expressions with `authorizer` in them implements it.
 pub trait Authorizer: Send + Sync {
-    fn authorize(&self, question: &Question<'_>) -> Decision;
+    fn authorize(&self, question: &AccessRequest<'_>) -> Decision;
 }
 
 /// May a user do this?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Question<'q> {
+pub struct AccessRequest<'q> {
     /// Namespace and name of the service account that is asked about; none for the user of the request.
     pub service_account: Option<(&'q str, &'q str)>,
     pub verb: &'q str,
@@ -100,7 +102,7 @@ impl<'v> Authorization<'v> {
         }
     }
 
-    /// The answer. None where the question is not complete.
+    /// The result. None where the question is not complete.
     pub(crate) fn check(&self, verb: &str) -> Option<Decision> {
         let target = match &self.step {
             Step::Path(path) => Target::Path(path),
@@ -108,7 +110,7 @@ impl<'v> Authorization<'v> {
             Step::Authorizer | Step::Group(_) => return None,
         };
         let account = self.service_account.as_deref();
-        Some(self.authorizer.authorize(&Question {
+        Some(self.authorizer.authorize(&AccessRequest {
             service_account: account.map(|(namespace, name)| (&**namespace, &**name)),
             verb,
             target,

@@ -1,4 +1,6 @@
 //! Finds the type of every part of an expression, and what does not fit together.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/checker`.
 
 use std::collections::HashSet;
 
@@ -21,7 +23,7 @@ pub struct Checked<'s> {
     pub(crate) expression: Expression,
     root: Option<&'s dyn Schema>,
     types: Vec<Type<'s>>,
-    /// For each call, the ways in which it may be meant, by their place in the function's row.
+    /// For each call, the overloads by which it may be meant, by their position in the function's row.
     overloads: Vec<Vec<u8>>,
     variables: HashSet<String>,
 }
@@ -54,7 +56,7 @@ impl<'s> Checked<'s> {
 struct Checker<'e, 's, 'i, 't> {
     environment: &'e Environment<'s>,
     source: &'i mut Source<'t>,
-    places: Vec<u32>,
+    positions: Vec<u32>,
     unifier: Unifier<'s>,
     types: Vec<Type<'s>>,
     overloads: Vec<Vec<u8>>,
@@ -63,17 +65,17 @@ struct Checker<'e, 's, 'i, 't> {
     variables: HashSet<String>,
 }
 
-/// Checks an expression. What is wrong is told to the source.
+/// Checks an expression. What is wrong is reported to the source.
 pub(crate) fn check<'s>(
     parsed: Parsed,
     environment: &Environment<'s>,
     source: &mut Source<'_>,
 ) -> Checked<'s> {
-    let count = parsed.places.len();
+    let count = parsed.positions.len();
     let mut checker = Checker {
         environment,
         source,
-        places: parsed.places,
+        positions: parsed.positions,
         unifier: Unifier::default(),
         types: vec![Type::Error; count],
         overloads: vec![Vec::new(); count],
@@ -125,7 +127,8 @@ fn dotted(expression: &Expression) -> Option<String> {
 
 impl<'s> Checker<'_, 's, '_, '_> {
     fn report(&mut self, id: Id, message: String) {
-        self.source.report(Some(self.places[id as usize]), message);
+        self.source
+            .report(Some(self.positions[id as usize]), message);
     }
 
     fn undeclared(&mut self, id: Id, name: &str) -> Type<'s> {
@@ -306,8 +309,8 @@ impl<'s> Checker<'_, 's, '_, '_> {
 
     fn conditional(&mut self, id: Id, types: &[Type<'s>]) -> Type<'s> {
         let result = self.unifier.fresh();
-        let wanted = [&Type::Bool, &result, &result];
-        if self.unifier.all_fit(types.iter().zip(wanted)) {
+        let expected = [&Type::Bool, &result, &result];
+        if self.unifier.all_fit(types.iter().zip(expected)) {
             return self.unifier.settled(&result, false);
         }
         self.no_overload(id, "_?_:_", false, types)
@@ -330,7 +333,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         Type::Error
     }
 
-    /// Finds the ways in which a call can be meant. Where they give different types, the result is `dyn`.
+    /// Finds the overloads by which a call can be meant. Where they give different types, the result is `dyn`.
     fn resolve(
         &mut self,
         id: Id,
@@ -346,12 +349,12 @@ impl<'s> Checker<'_, 's, '_, '_> {
             let letters: Vec<_> = (0..overload.parameters)
                 .map(|_| self.unifier.fresh())
                 .collect();
-            let wanted: Vec<_> = overload
+            let expected: Vec<_> = overload
                 .arguments
                 .iter()
                 .map(|kind| self.unifier.instance(kind, &letters))
                 .collect();
-            if !self.unifier.all_fit(types.iter().zip(&wanted)) {
+            if !self.unifier.all_fit(types.iter().zip(&expected)) {
                 continue;
             }
             self.overloads[id as usize].push(index as u8);
@@ -434,16 +437,16 @@ impl<'s> Checker<'_, 's, '_, '_> {
             let Type::Object(object) = &kind else {
                 continue;
             };
-            let wanted = object.field(&field.name);
-            let fits = wanted
+            let expected = object.field(&field.name);
+            let fits = expected
                 .as_ref()
-                .is_some_and(|wanted| self.unifier.fits(wanted, &value));
+                .is_some_and(|expected| self.unifier.fits(expected, &value));
             if !fits {
-                let wanted =
-                    wanted.map_or_else(String::new, |wanted| wanted.in_messages().to_string());
+                let expected = expected
+                    .map_or_else(String::new, |expected| expected.in_messages().to_string());
                 let value = self.unifier.settled(&value, false);
                 let message = format!(
-                    "expected type of field '{}' is '{wanted}' but provided type is '{}'",
+                    "expected type of field '{}' is '{expected}' but provided type is '{}'",
                     field.name,
                     value.in_messages()
                 );
@@ -453,7 +456,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         kind
     }
 
-    /// The types of what a fold goes through: places or keys, and values.
+    /// The types of what a fold goes through: positions or keys, and values.
     fn elements(&mut self, fold: &Fold, range: &Type<'s>) -> (Type<'s>, Type<'s>) {
         match self.unifier.settled(range, false) {
             Type::List(items) => (Type::Int, (*items).clone()),
@@ -540,8 +543,8 @@ impl<'s> Checker<'_, 's, '_, '_> {
             return body;
         }
         let inner = self.unifier.fresh();
-        let wanted = Type::optional(inner.clone());
-        if !self.unifier.fits(&target, &wanted) {
+        let expected = Type::optional(inner.clone());
+        if !self.unifier.fits(&target, &expected) {
             self.no_overload(id, "hasValue", true, &[target]);
             return Type::Error;
         }
@@ -552,11 +555,11 @@ impl<'s> Checker<'_, 's, '_, '_> {
         if bind.kind == BindKind::Map {
             return Type::optional(body);
         }
-        let wanted = Type::optional(self.unifier.fresh());
-        if !self.unifier.fits(&body, &wanted) {
-            return self.no_overload(id, "_?_:_", false, &[Type::Bool, body, wanted]);
+        let expected = Type::optional(self.unifier.fresh());
+        if !self.unifier.fits(&body, &expected) {
+            return self.no_overload(id, "_?_:_", false, &[Type::Bool, body, expected]);
         }
-        self.unifier.settled(&wanted, false)
+        self.unifier.settled(&expected, false)
     }
 
     fn sort(&mut self, id: Id, bind: &mut Bind, target: Type<'s>) -> Type<'s> {

@@ -1,4 +1,6 @@
 //! The variable that selectors of devices read (`resource.k8s.io`), and how large the parts of a device can be.
+//!
+//! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/cel`.
 
 use crate::environment::Environment;
 use crate::schema::{Schema, Shape};

@@ -1,4 +1,6 @@
 //! What expressions may use: variables and their types.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/environment`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Why an evaluation gave no value.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/common/types/err.go`.
 
 use std::borrow::Cow;
 

@@ -1,12 +1,14 @@
-//! What an expression can cost at worst, told before it runs: from the sizes that schemas allow.
+//! What an expression can cost at worst, computed before it runs: from the sizes that schemas allow.
 //!
-//! The API server refuses rules that could cost too much, so these figures are a part of the API: they are upstream's, also where
-//! upstream's are odd. Macros are priced as what upstream expands them to.
+//! The API server rejects rules that could cost too much, so these costs are a part of the API: they are upstream's, also where
+//! upstream's are odd. Macros cost as much as what upstream expands them to.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/checker/cost.go`.
 
 use crate::ast::{Bind, BindKind, Expression, Fold, FoldKind, Kind};
 use crate::checker::Checked;
+use crate::cost::{NEW_LIST, NEW_MAP, NEW_MESSAGE};
 use crate::functions::function;
-use crate::price::{NEW_LIST, NEW_MAP, NEW_MESSAGE};
 use crate::schema::Schema;
 use crate::types::Type;
 use crate::value::Value;
@@ -21,7 +23,7 @@ use sizes::{Path, Step, largest};
 
 /// What is known of a part of an expression.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct NodeEstimate {
     cost: Range,
     /// Of a text, a list or a map.
     size: Option<Range>,
@@ -76,31 +78,31 @@ pub(crate) fn estimate<'s>(checked: &Checked<'s>, root: Option<&'s dyn Schema>) 
 
 const ONE: Range = Range::fixed(1);
 
-fn known_list(items: &[Known]) -> Known {
+fn known_list(items: &[NodeEstimate]) -> NodeEstimate {
     let costs = items.iter().map(|item| item.cost);
-    Known {
+    NodeEstimate {
         cost: costs.fold(Range::fixed(NEW_LIST), |sum, cost| sum + cost),
         size: Some(Range::fixed(items.len() as u64)),
         elements: Some(Elements {
             is_list: true,
             key: ONE,
-            value: Range::around(items.iter().map(Known::size_or_unknown)),
+            value: Range::around(items.iter().map(NodeEstimate::size_or_unknown)),
         }),
-        ..Known::default()
+        ..NodeEstimate::default()
     }
 }
 
-fn known_map(keys: &[Known], values: &[Known]) -> Known {
+fn known_map(keys: &[NodeEstimate], values: &[NodeEstimate]) -> NodeEstimate {
     let costs = keys.iter().chain(values).map(|part| part.cost);
-    Known {
+    NodeEstimate {
         cost: costs.fold(Range::fixed(NEW_MAP), |sum, cost| sum + cost),
         size: Some(Range::fixed(keys.len() as u64)),
         elements: Some(Elements {
             is_list: false,
-            key: Range::around(keys.iter().map(Known::size_or_unknown)),
-            value: Range::around(values.iter().map(Known::size_or_unknown)),
+            key: Range::around(keys.iter().map(NodeEstimate::size_or_unknown)),
+            value: Range::around(values.iter().map(NodeEstimate::size_or_unknown)),
         }),
-        ..Known::default()
+        ..NodeEstimate::default()
     }
 }
 
@@ -109,8 +111,8 @@ impl<'c, 's> Estimator<'c, 's> {
         self.checked.kind_of(expression.id)
     }
 
-    /// Fills in the size where only the place in the schema or the type can say it.
-    fn sized(&self, expression: &Expression, mut known: Known) -> Known {
+    /// Fills in the size where only the node of the schema or the type can say it.
+    fn sized(&self, expression: &Expression, mut known: NodeEstimate) -> NodeEstimate {
         if known.size.is_none() {
             known.size = self.size_at(&known.path);
         }
@@ -125,16 +127,16 @@ impl<'c, 's> Estimator<'c, 's> {
         Some(Range { min: 0, max: most })
     }
 
-    fn visit(&mut self, expression: &'c Expression) -> Known {
+    fn visit(&mut self, expression: &'c Expression) -> NodeEstimate {
         let known = match &expression.kind {
-            Kind::Missing => Known::default(),
-            Kind::Literal(value) => Known {
+            Kind::Missing => NodeEstimate::default(),
+            Kind::Literal(value) => NodeEstimate {
                 size: Some(Range::fixed(value.size())),
                 number: match value {
                     Value::Int(number) => Some(*number),
                     _ => None,
                 },
-                ..Known::default()
+                ..NodeEstimate::default()
             },
             Kind::Name(name) => return self.visit_name(expression, name),
             Kind::Select {
@@ -142,9 +144,9 @@ impl<'c, 's> Estimator<'c, 's> {
                 field,
                 optional,
             } => self.visit_select(operand, field, *optional),
-            Kind::Has { operand, .. } => Known {
+            Kind::Has { operand, .. } => NodeEstimate {
                 cost: self.visit(operand).cost,
-                ..Known::default()
+                ..NodeEstimate::default()
             },
             Kind::Call {
                 function: name,
@@ -163,9 +165,9 @@ impl<'c, 's> Estimator<'c, 's> {
                     min: sum.min,
                     max: sum.max.saturating_add(cost.max),
                 });
-                Known {
+                NodeEstimate {
                     cost: cost.unwrap_or_default(),
-                    ..Known::default()
+                    ..NodeEstimate::default()
                 }
             }
             Kind::List(items) => {
@@ -179,9 +181,9 @@ impl<'c, 's> Estimator<'c, 's> {
             }
             Kind::Message { fields, .. } => {
                 let costs = fields.iter().map(|field| self.visit(&field.value).cost);
-                Known {
+                NodeEstimate {
                     cost: costs.fold(Range::fixed(NEW_MESSAGE), |sum, cost| sum + cost),
-                    ..Known::default()
+                    ..NodeEstimate::default()
                 }
             }
             Kind::Fold(fold) => self.visit_fold(fold),
@@ -190,16 +192,16 @@ impl<'c, 's> Estimator<'c, 's> {
         self.sized(expression, known)
     }
 
-    fn visit_name(&self, expression: &Expression, name: &str) -> Known {
+    fn visit_name(&self, expression: &Expression, name: &str) -> NodeEstimate {
         let local = self.locals.iter().rev().find(|local| local.name == name);
-        let known = Known {
+        let known = NodeEstimate {
             cost: ONE,
             path: match local {
                 Some(local) => local.path.clone(),
                 None => vec![Step::Name(name.to_owned())],
             },
             elements: local.and_then(|local| local.elements),
-            ..Known::default()
+            ..NodeEstimate::default()
         };
         let mut known = self.sized(expression, known);
         if known.size.is_none() {
@@ -208,12 +210,17 @@ impl<'c, 's> Estimator<'c, 's> {
         known
     }
 
-    fn visit_select(&mut self, operand: &'c Expression, field: &str, optional: bool) -> Known {
+    fn visit_select(
+        &mut self,
+        operand: &'c Expression,
+        field: &str,
+        optional: bool,
+    ) -> NodeEstimate {
         let known = self.visit(operand);
         if optional {
-            return Known {
+            return NodeEstimate {
                 cost: known.cost + ONE,
-                ..Known::default()
+                ..NodeEstimate::default()
             };
         }
         let has_cost = match self.kind_of(operand) {
@@ -223,14 +230,14 @@ impl<'c, 's> Estimator<'c, 's> {
         };
         let mut path = known.path;
         path.push(Step::Name(field.to_owned()));
-        Known {
+        NodeEstimate {
             cost: known.cost + Range::fixed(has_cost.into()),
             path,
-            ..Known::default()
+            ..NodeEstimate::default()
         }
     }
 
-    fn visit_fold(&mut self, fold: &'c Fold) -> Known {
+    fn visit_fold(&mut self, fold: &'c Fold) -> NodeEstimate {
         let range = self.visit(&fold.range);
         let pushed = self.push_elements(fold, &range);
         let filter = fold.filter.as_ref().map(|filter| self.visit(filter).cost);
@@ -271,7 +278,7 @@ impl<'c, 's> Estimator<'c, 's> {
             })),
             _ => None,
         };
-        Known {
+        NodeEstimate {
             cost: range.cost + Range::fixed(start + end) + count * each,
             size: Some(match fold.kind {
                 FoldKind::All | FoldKind::Exists | FoldKind::ExistsOne => ONE,
@@ -285,12 +292,12 @@ impl<'c, 's> Estimator<'c, 's> {
                     max: element.max,
                 },
             }),
-            ..Known::default()
+            ..NodeEstimate::default()
         }
     }
 
-    /// Names the elements of what a fold goes through. Tells how many names there are.
-    fn push_elements(&mut self, fold: &'c Fold, range: &Known) -> usize {
+    /// Names the elements of what a fold goes through. Says how many names there are.
+    fn push_elements(&mut self, fold: &'c Fold, range: &NodeEstimate) -> usize {
         let is_list = match range.elements {
             Some(elements) => elements.is_list,
             None => matches!(self.kind_of(&fold.range), Type::List(_)),
@@ -328,7 +335,7 @@ impl<'c, 's> Estimator<'c, 's> {
         }
     }
 
-    fn visit_bind(&mut self, bind: &'c Bind) -> Known {
+    fn visit_bind(&mut self, bind: &'c Bind) -> NodeEstimate {
         let target = self.visit(&bind.target);
         if bind.kind == BindKind::Sort {
             return self.visit_sort(bind, target);
@@ -347,13 +354,13 @@ impl<'c, 's> Estimator<'c, 's> {
         // The target is asked for its value, which costs as much again as asking whether it has one.
         let wrapped = u64::from(bind.kind == BindKind::Map);
         let present = target.cost + body.cost + Range::fixed(NEW_LIST + 1 + wrapped);
-        Known {
+        NodeEstimate {
             cost: target.cost + ONE + present.union(ONE),
-            ..Known::default()
+            ..NodeEstimate::default()
         }
     }
 
-    fn visit_let(&mut self, bind: &'c Bind, target: Known) -> Known {
+    fn visit_let(&mut self, bind: &'c Bind, target: NodeEstimate) -> NodeEstimate {
         self.locals.push(Local {
             name: &bind.name,
             size: target.size,
@@ -362,15 +369,15 @@ impl<'c, 's> Estimator<'c, 's> {
         });
         let body = self.visit(&bind.body);
         self.locals.pop();
-        Known {
+        NodeEstimate {
             cost: target.cost + body.cost + Range::fixed(NEW_LIST),
             size: body.size,
             elements: body.elements,
-            ..Known::default()
+            ..NodeEstimate::default()
         }
     }
 
-    fn visit_sort(&mut self, bind: &'c Bind, target: Known) -> Known {
+    fn visit_sort(&mut self, bind: &'c Bind, target: NodeEstimate) -> NodeEstimate {
         let mut path = target.path.clone();
         path.push(Step::Items);
         self.locals.push(Local {
@@ -385,38 +392,38 @@ impl<'c, 's> Estimator<'c, 's> {
         let keys = Range::fixed(NEW_LIST + 2) + count * (key.cost + Range::fixed(NEW_LIST + 2));
         let is_text = matches!(self.kind_of(&bind.body), Type::String | Type::Bytes);
         let pairs = (count * count).scaled(if is_text { 2.1 } else { 2.0 });
-        Known {
+        NodeEstimate {
             cost: target.cost + keys + pairs + Range::fixed(NEW_LIST + 1 + NEW_LIST + 1),
             // Upstream takes the number of comparisons for the size of a sorted list.
             size: Some(count * count),
-            ..Known::default()
+            ..NodeEstimate::default()
         }
     }
 
-    /// The cost of a call, which lies between the costs of all ways in which it may be meant.
+    /// The cost of a call, which is between the costs of all overloads that match.
     fn call(
         &mut self,
         expression: &Expression,
         name: &str,
-        target: Option<Known>,
-        arguments: Vec<Known>,
+        target: Option<NodeEstimate>,
+        arguments: Vec<NodeEstimate>,
         types: &[&'c Type<'s>],
-    ) -> Known {
+    ) -> NodeEstimate {
         if name == "dyn"
             && let [argument] = &arguments[..]
         {
-            return Known {
+            return NodeEstimate {
                 cost: argument.cost + ONE,
                 size: argument.size,
                 elements: argument.elements,
-                ..Known::default()
+                ..NodeEstimate::default()
             };
         }
         let Some(function) = function(name, true) else {
             return calls::conditional(&arguments);
         };
         let matched = self.checked.overloads_of(expression.id);
-        let mut known = Known::default();
+        let mut known = NodeEstimate::default();
         let mut cost: Option<Range> = None;
         for overload in matched
             .iter()
@@ -437,7 +444,7 @@ impl<'c, 's> Estimator<'c, 's> {
                 (one, other) => one.or(other),
             };
         }
-        calls::place(name, &arguments, matched, &mut known);
+        calls::locate_result(name, &arguments, matched, &mut known);
         let parts = target.iter().chain(&arguments);
         known.cost = parts.fold(cost.unwrap_or_default(), |sum, part| sum + part.cost);
         known
@@ -452,7 +459,7 @@ fn up_to(cost: Range) -> Range {
     }
 }
 
-impl Known {
+impl NodeEstimate {
     fn size_or_unknown(&self) -> Range {
         self.size.unwrap_or(UNKNOWN)
     }

@@ -1,17 +1,19 @@
 //! The table of functions and operators: what each takes and gives, what it costs, and the code that does it.
 //!
-//! Each library is a file with rows. A row has the function's name, its price, its code, and a line for each way to call it:
+//! Each library is a file with rows. A row has the function's name, its cost, its code, and a line for each overload of it:
 //! `string.(string, int): int` is called on a string, `(string): ip` is not called on anything. Capital letters stand for any
 //! type, the same one for the same letter.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/library`.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::types::Type;
 use crate::value::Value;
-use crate::work::Work;
 
 mod addresses;
 mod authorization;
@@ -40,14 +42,14 @@ pub use urls::Url;
 pub use versions::Semver;
 
 /// The code of a function. It is given a value for each argument, the one that it is called on first.
-pub(crate) type Call = for<'v> fn(&mut Work, &[Value<'v>]) -> Result<Value<'v>, Error>;
+pub(crate) type Call = for<'v> fn(&mut CostTracker, &[Value<'v>]) -> Result<Value<'v>, Error>;
 
-/// Name, price, code, signatures.
-type Row = (&'static str, Price, Call, &'static [&'static str]);
+/// Name, cost, code, signatures.
+type Row = (&'static str, CostRule, Call, &'static [&'static str]);
 
 pub(crate) struct Function {
     pub(crate) name: &'static str,
-    pub(crate) price: Price,
+    pub(crate) cost_rule: CostRule,
     pub(crate) call: Call,
     pub(crate) overloads: Vec<Overload>,
 }
@@ -73,10 +75,10 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
         authorization::ROWS,
     ];
     let rows = libraries.into_iter().flatten().chain(formats::ROWS);
-    rows.map(|(name, price, call, signatures)| {
+    rows.map(|(name, cost_rule, call, signatures)| {
         let function = Function {
             name,
-            price: *price,
+            cost_rule: *cost_rule,
             call: *call,
             overloads: signatures
                 .iter()

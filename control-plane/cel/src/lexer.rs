@@ -1,4 +1,6 @@
-//! Takes a text apart into tokens. What belongs to no token is told and skipped.
+//! Takes a text apart into tokens. What belongs to no token is reported and skipped.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/parser/gen`.
 
 use std::fmt;
 
@@ -24,7 +26,7 @@ pub(crate) struct Token<'t> {
     pub(crate) kind: TokenKind,
     pub(crate) text: &'t str,
     /// In characters from the beginning.
-    pub(crate) place: u32,
+    pub(crate) position: u32,
 }
 
 impl Token<'_> {
@@ -49,7 +51,7 @@ impl fmt::Display for Token<'_> {
 }
 
 /// Longer ones come first.
-const SIGNS: [&str; 26] = [
+const PUNCTUATION: [&str; 26] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!",
     "?", ":", "+", "*", "/", "%", "=", "&",
 ];
@@ -60,17 +62,17 @@ const HALVES: [&str; 2] = ["=", "&"];
 pub(crate) fn tokens<'t>(source: &mut Source<'t>) -> Vec<Token<'t>> {
     let mut lexer = Lexer {
         rest: source.text(),
-        place: 0,
+        position: 0,
     };
     let mut tokens = Vec::new();
     loop {
         lexer.skip_blanks();
-        let place = lexer.place;
+        let position = lexer.position;
         if lexer.rest.is_empty() {
             tokens.push(Token {
                 kind: TokenKind::End,
                 text: "",
-                place,
+                position,
             });
             return tokens;
         }
@@ -79,12 +81,16 @@ pub(crate) fn tokens<'t>(source: &mut Source<'t>) -> Vec<Token<'t>> {
                 let text = lexer.take(length);
                 let is_word = matches!(text, "in" | "true" | "false" | "null");
                 let kind = if is_word { TokenKind::Sign } else { kind };
-                tokens.push(Token { kind, text, place });
+                tokens.push(Token {
+                    kind,
+                    text,
+                    position,
+                });
             }
             Err(length) => {
                 let wrong = lexer.take(length).replace('\n', "\\n");
                 let message = format!("Syntax error: token recognition error at: '{wrong}'");
-                source.report(Some(place), message);
+                source.report(Some(position), message);
             }
         }
     }
@@ -92,14 +98,14 @@ pub(crate) fn tokens<'t>(source: &mut Source<'t>) -> Vec<Token<'t>> {
 
 struct Lexer<'t> {
     rest: &'t str,
-    place: u32,
+    position: u32,
 }
 
 impl<'t> Lexer<'t> {
     fn take(&mut self, length: usize) -> &'t str {
         let (text, rest) = self.rest.split_at(length);
         self.rest = rest;
-        self.place += text.chars().count() as u32;
+        self.position += text.chars().count() as u32;
         text
     }
 
@@ -140,9 +146,9 @@ impl<'t> Lexer<'t> {
                 false => Err(1 + length),
             };
         }
-        match SIGNS.iter().find(|sign| rest.starts_with(**sign)) {
+        match PUNCTUATION.iter().find(|sign| rest.starts_with(**sign)) {
             Some(sign) if !HALVES.contains(sign) => Ok((TokenKind::Sign, sign.len())),
-            // `=x` is told with what follows it.
+            // `=x` is reported with what follows it.
             Some(_) | None if first == '|' || first == '=' || first == '&' => {
                 let next = rest[1..].chars().next().map_or(0, char::len_utf8);
                 Err(1 + next)
@@ -152,8 +158,8 @@ impl<'t> Lexer<'t> {
     }
 }
 
-fn count(text: &str, wanted: impl Fn(u8) -> bool) -> usize {
-    text.bytes().take_while(|byte| wanted(*byte)).count()
+fn count(text: &str, expected: impl Fn(u8) -> bool) -> usize {
+    text.bytes().take_while(|byte| expected(*byte)).count()
 }
 
 fn digits(text: &str) -> usize {
@@ -214,7 +220,7 @@ fn string(text: &str) -> Option<Result<(TokenKind, usize), usize>> {
     )
 }
 
-/// The length of what lies before the closing quote.
+/// The length of what is before the closing quote.
 fn quoted_length(text: &str, quote: &str, raw: bool, lines: bool) -> Option<usize> {
     let mut escaped = false;
     for (index, character) in text.char_indices() {

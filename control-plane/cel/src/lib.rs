@@ -20,15 +20,19 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A rule in a schema has its environment from [`Environment::for_rule`]. JSON is looked at where it lies; nothing is copied to be
+//! A rule in a schema has its environment from [`Environment::for_rule`]. JSON is read in place; nothing is copied to be
 //! read. The crate does no I/O, reads no clock and knows no API kind. No expression makes it panic, and none gets more than its
 //! share of time and memory.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/cel`.
 
 mod activation;
 mod admission;
 mod ast;
 mod authorization;
 mod checker;
+mod cost;
+mod cost_tracker;
 mod device;
 mod environment;
 mod error;
@@ -37,20 +41,18 @@ mod functions;
 mod lexer;
 mod names;
 mod parser;
-mod price;
 mod program;
 mod regexp;
 mod schema;
 mod source;
 mod types;
 mod value;
-mod work;
 
 pub use activation::{
     Activation, Budget, LIMIT_OF_MATCH_CONDITIONS, LIMIT_PER_EVALUATION, LIMIT_PER_OBJECT,
 };
 pub use admission::AdmissionVariables;
-pub use authorization::{Authorizer, Decision, Question, ResourceTarget, Target};
+pub use authorization::{AccessRequest, Authorizer, Decision, ResourceTarget, Target};
 pub use checker::Checked;
 pub use environment::Environment;
 pub use error::{Error, ErrorKind};

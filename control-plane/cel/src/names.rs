@@ -1,4 +1,6 @@
 //! How names of fields are spelled in expressions, where not every name of JSON is an identifier.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/escaping.go`.
 
 use std::borrow::Cow;
 

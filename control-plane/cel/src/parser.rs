@@ -1,4 +1,6 @@
-//! Reads expressions. Errors have the words and the places that upstream's generated parser gives them.
+//! Reads expressions. Errors have the words and the positions that upstream's generated parser gives them.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/parser`.
 
 use crate::ast::{Entry, Expression, Field, Id, Item, Kind};
 use crate::lexer::{Token, TokenKind, tokens};
@@ -14,21 +16,21 @@ const MAX_DEPTH: u16 = 250;
 const MAX_LENGTH: usize = 100_000;
 
 /// What can begin an expression.
-const BEGINNINGS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
+const EXPECTED_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
-/// An expression, and the place of each of its nodes.
+/// An expression, and the position of each of its nodes.
 pub(crate) struct Parsed {
     pub(crate) expression: Expression,
-    pub(crate) places: Vec<u32>,
+    pub(crate) positions: Vec<u32>,
 }
 
-/// Reads an expression. `bindings` tells whether there is `cel.bind()`.
+/// Reads an expression. `bindings` says whether there is `cel.bind()`.
 pub(crate) fn parse(source: &mut Source<'_>, bindings: bool) -> Parsed {
     let length = source.text().chars().count();
     let mut parser = Parser {
         tokens: Vec::new(),
         at: 0,
-        places: Vec::new(),
+        positions: Vec::new(),
         depths: Vec::new(),
         nested: 0,
         bindings,
@@ -41,7 +43,7 @@ pub(crate) fn parse(source: &mut Source<'_>, bindings: bool) -> Parsed {
         let expression = parser.node(0, 0, Kind::Missing);
         return Parsed {
             expression,
-            places: parser.places,
+            positions: parser.positions,
         };
     }
     parser.tokens = tokens(parser.source);
@@ -57,7 +59,7 @@ pub(crate) fn parse(source: &mut Source<'_>, bindings: bool) -> Parsed {
     }
     Parsed {
         expression,
-        places: parser.places,
+        positions: parser.positions,
     }
 }
 
@@ -65,7 +67,7 @@ struct Parser<'s, 't> {
     source: &'s mut Source<'t>,
     tokens: Vec<Token<'t>>,
     at: usize,
-    places: Vec<u32>,
+    positions: Vec<u32>,
     /// How deep each node is.
     depths: Vec<u16>,
     /// How many expressions are being read within each other.
@@ -107,20 +109,20 @@ impl<'t> Parser<'_, 't> {
         found
     }
 
-    /// Tells a syntax error at the present token.
+    /// Reports a syntax error at the present token.
     fn wrong(&mut self, message: impl AsRef<str>) {
         if self.at >= self.tokens.len() {
             return;
         }
-        let place = self.token().place;
+        let position = self.token().position;
         let message = format!("Syntax error: {}", message.as_ref());
-        self.source.report(Some(place), message);
+        self.source.report(Some(position), message);
     }
 
     /// A new node, one deeper than its deepest part.
-    fn node(&mut self, place: u32, below: u16, kind: Kind) -> Expression {
-        let id = self.places.len() as Id;
-        self.places.push(place);
+    fn node(&mut self, position: u32, below: u16, kind: Kind) -> Expression {
+        let id = self.positions.len() as Id;
+        self.positions.push(position);
         self.depths.push(below + 1);
         if below >= MAX_DEPTH {
             self.give_up();
@@ -141,7 +143,7 @@ impl<'t> Parser<'_, 't> {
         }
     }
 
-    /// Takes a closing sign. Where it is not there, tells so as upstream's parser mends it.
+    /// Consumes a closing token. If it is missing, reports that and recovers as upstream's parser does.
     fn expect(&mut self, sign: &str) {
         if self.skip(sign) || self.at >= self.tokens.len() {
             return;
@@ -172,7 +174,7 @@ impl<'t> Parser<'_, 't> {
             let no = self.expression();
             let below = self.depth([condition.id, yes.id, no.id]);
             let call = call("_?_:_", None, vec![condition, yes, no]);
-            self.node(question.place, below, call)
+            self.node(question.position, below, call)
         } else {
             condition
         };
@@ -197,7 +199,11 @@ impl<'t> Parser<'_, 't> {
             self.advance();
             let right = self.binary(binds + 1);
             let below = self.depth([left.id, right.id]);
-            left = self.node(token.place, below, call(function, None, vec![left, right]));
+            left = self.node(
+                token.position,
+                below,
+                call(function, None, vec![left, right]),
+            );
         }
     }
 
@@ -205,7 +211,7 @@ impl<'t> Parser<'_, 't> {
     fn logic(&mut self, level: u8) -> Expression {
         let sign = if level == 1 { "||" } else { "&&" };
         let first = self.binary(level + 1);
-        let place = self.token().place;
+        let position = self.token().position;
         let mut terms = vec![first];
         while self.skip(sign) {
             terms.push(self.binary(level + 1));
@@ -215,7 +221,7 @@ impl<'t> Parser<'_, 't> {
         }
         let below = self.depth(terms.iter().map(|term| term.id));
         let all = level == 2;
-        self.node(place, below, Kind::Logic { all, terms })
+        self.node(position, below, Kind::Logic { all, terms })
     }
 
     fn unary(&mut self) -> Expression {
@@ -240,10 +246,10 @@ impl<'t> Parser<'_, 't> {
             return operand;
         }
         let below = self.depth([operand.id]);
-        self.node(first.place, below, call(function, None, vec![operand]))
+        self.node(first.position, below, call(function, None, vec![operand]))
     }
 
-    /// A value with all that is asked of it: fields, calls, places.
+    /// A value with all that is asked of it: fields, calls, indices.
     fn member(&mut self) -> Expression {
         let start = self.at;
         let mut value = self.primary();
@@ -257,7 +263,11 @@ impl<'t> Parser<'_, 't> {
                     let index = self.expression();
                     self.expect("]");
                     let below = self.depth([value.id, index.id]);
-                    self.node(token.place, below, call(function, None, vec![value, index]))
+                    self.node(
+                        token.position,
+                        below,
+                        call(function, None, vec![value, index]),
+                    )
                 }
                 "{" if token.is("{") => match self.message_name(start) {
                     Some(name) => self.message(name),
@@ -276,17 +286,17 @@ impl<'t> Parser<'_, 't> {
             self.no_field(point, name);
             self.recover();
             let below = self.depth([operand.id]);
-            return self.node(point.place, below, Kind::Missing);
+            return self.node(point.position, below, Kind::Missing);
         }
         self.advance();
         let open = self.token();
         if !optional && name.kind == TokenKind::Name && self.skip("(") {
             let arguments = self.list_of_expressions(")");
-            return self.call_or_macro(open.place, name.text, Some(operand), arguments);
+            return self.call_or_macro(open.position, name.text, Some(operand), arguments);
         }
         if name.kind == TokenKind::QuotedName {
             self.source
-                .report(Some(name.place), "unsupported syntax: '`'");
+                .report(Some(name.position), "unsupported syntax: '`'");
         }
         let below = self.depth([operand.id]);
         let kind = Kind::Select {
@@ -294,7 +304,7 @@ impl<'t> Parser<'_, 't> {
             field: name.text.to_owned(),
             optional,
         };
-        self.node(point.place, below, kind)
+        self.node(point.position, below, kind)
     }
 
     fn no_field(&mut self, point: Token<'t>, found: Token<'t>) {
@@ -306,13 +316,14 @@ impl<'t> Parser<'_, 't> {
             self.wrong("no viable alternative");
             return;
         }
-        let places = point.place as usize..(found.place as usize + found.text.chars().count());
+        let positions =
+            point.position as usize..(found.position as usize + found.text.chars().count());
         let text: String = self
             .source
             .text()
             .chars()
-            .skip(places.start)
-            .take(places.len())
+            .skip(positions.start)
+            .take(positions.len())
             .collect();
         let text = text.replace('\n', "\\n").replace('\t', "\\t");
         self.wrong(format!("no viable alternative at input '{text}'"));
@@ -370,9 +381,11 @@ impl<'t> Parser<'_, 't> {
             }
         }
         let token = self.token();
-        self.wrong(format!("mismatched input '{token}' expecting {BEGINNINGS}"));
+        self.wrong(format!(
+            "mismatched input '{token}' expecting {EXPECTED_TOKENS}"
+        ));
         self.recover();
-        self.node(token.place, 0, Kind::Missing)
+        self.node(token.position, 0, Kind::Missing)
     }
 
     fn name(&mut self) -> Expression {
@@ -386,18 +399,18 @@ impl<'t> Parser<'_, 't> {
         };
         if is_reserved(name.text) {
             let message = format!("reserved identifier: {}", name.text);
-            self.source.report(Some(name.place), message);
-            return self.node(name.place, 0, Kind::Missing);
+            self.source.report(Some(name.position), message);
+            return self.node(name.position, 0, Kind::Missing);
         }
         if is_call {
-            return self.call_or_macro(open.place, name.text, None, arguments);
+            return self.call_or_macro(open.position, name.text, None, arguments);
         }
-        self.node(name.place, 0, Kind::Name(name.text.to_owned()))
+        self.node(name.position, 0, Kind::Name(name.text.to_owned()))
     }
 
     fn call_or_macro(
         &mut self,
-        place: u32,
+        position: u32,
         function: &str,
         target: Option<Expression>,
         arguments: Vec<Expression>,
@@ -405,7 +418,7 @@ impl<'t> Parser<'_, 't> {
         let parts = target.iter().chain(&arguments).map(|part| part.id);
         let below = self.depth(parts.collect::<Vec<_>>());
         let kind = self.expand(function, target, arguments);
-        self.node(place, below, kind)
+        self.node(position, below, kind)
     }
 
     fn list(&mut self) -> Expression {
@@ -421,7 +434,7 @@ impl<'t> Parser<'_, 't> {
         }
         self.expect("]");
         let below = self.depth(items.iter().map(|item| item.value.id));
-        self.node(open.place, below, Kind::List(items))
+        self.node(open.position, below, Kind::List(items))
     }
 
     fn map(&mut self) -> Expression {
@@ -447,10 +460,10 @@ impl<'t> Parser<'_, 't> {
                 .iter()
                 .flat_map(|entry| [entry.key.id, entry.value.id]),
         );
-        self.node(open.place, below, Kind::Map(entries))
+        self.node(open.position, below, Kind::Map(entries))
     }
 
-    /// The dotted name between a token and the present one, if nothing else lies there.
+    /// The dotted name between a token and the present one, if nothing else is there.
     fn message_name(&self, start: usize) -> Option<String> {
         let tokens = &self.tokens[start..self.at];
         let is_name = |(index, token): (usize, &Token<'_>)| match index % 2 {
@@ -471,13 +484,13 @@ impl<'t> Parser<'_, 't> {
                 let expected = "{'}', ',', '?', IDENTIFIER, ESC_IDENTIFIER}";
                 self.wrong(format!("mismatched input '{field}' expecting {expected}"));
                 self.at = self.tokens.len() - 1;
-                return self.node(open.place, 0, Kind::Missing);
+                return self.node(open.position, 0, Kind::Missing);
             }
             self.advance();
             let colon = self.token();
             self.expect(":");
             let value = self.expression();
-            let id = self.node(colon.place, 0, Kind::Missing).id;
+            let id = self.node(colon.position, 0, Kind::Missing).id;
             fields.push(Field {
                 id,
                 name: field.text.to_owned(),
@@ -490,7 +503,7 @@ impl<'t> Parser<'_, 't> {
         }
         self.expect("}");
         let below = self.depth(fields.iter().map(|field| field.value.id));
-        self.node(open.place, below, Kind::Message { name, fields })
+        self.node(open.position, below, Kind::Message { name, fields })
     }
 }
 

@@ -1,4 +1,6 @@
 //! Programs: expressions that are ready to run, as often and on as many threads as wanted.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/interpreter`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,11 +8,11 @@ use std::sync::Arc;
 use crate::activation::{Activation, Budget, LIMIT_PER_EVALUATION};
 use crate::ast::{BindKind, FoldKind};
 use crate::checker::Checked;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::functions::{Call, Pattern};
-use crate::price::Price;
 use crate::value::Value;
-use crate::work::Work;
 
 mod fold;
 mod plan;
@@ -27,7 +29,7 @@ impl fmt::Debug for Program {
     }
 }
 
-/// A step of a program. Names of macros' variables have become places on a stack.
+/// A step of a program. Names of macros' variables have become positions on a stack.
 enum Node {
     Constant(Value<'static>),
     Variable(Box<str>),
@@ -58,7 +60,7 @@ enum Node {
 
 struct CallNode {
     call: Call,
-    price: Price,
+    cost_rule: CostRule,
     arguments: Box<[Node]>,
 }
 
@@ -76,7 +78,7 @@ struct MessageNode {
 struct FoldNode {
     kind: FoldKind,
     range: Node,
-    /// Whether there are names for both places and values.
+    /// Whether there are names for both positions and values.
     two: bool,
     filter: Option<Node>,
     step: Node,
@@ -95,7 +97,7 @@ impl Program {
         activation: &Activation<'v>,
         budget: &mut Budget,
     ) -> Result<Value<'v>, Error> {
-        self.run(activation, run::stack_place(), budget)
+        self.run(activation, run::stack_address(), budget)
     }
 
     pub(crate) fn run<'v>(
@@ -104,15 +106,15 @@ impl Program {
         base: usize,
         budget: &mut Budget,
     ) -> Result<Value<'v>, Error> {
-        let mut machine = run::Machine {
+        let mut machine = run::Interpreter {
             activation,
             locals: Vec::new(),
             base,
-            work: Work::new(LIMIT_PER_EVALUATION),
+            tracker: CostTracker::new(LIMIT_PER_EVALUATION),
             budget,
         };
         let result = machine.run(&self.node);
-        let cost = machine.work.cost();
+        let cost = machine.tracker.cost();
         budget.take(cost)?;
         result
     }

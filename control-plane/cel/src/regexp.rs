@@ -26,14 +26,14 @@ const MAX_SIZE: usize = 500_000;
 /// What the smallest expression counts for.
 const BASE_SIZE: usize = 200;
 /// The size of all compiled expressions that are kept. Further ones are compiled for each use.
-const KEPT_SIZE_LIMIT: usize = 4_000_000;
+const CACHED_SIZE_LIMIT: usize = 4_000_000;
 /// A backstop for the compiler, well above what [`MAX_SIZE`] takes.
 const MAX_COMPILED_BYTES: usize = 64 << 20;
 /// Bytes that matching may keep for each thread, for each unit of size and at most.
 const CACHE_BYTES_PER_SIZE: usize = 256;
 const MAX_CACHE_BYTES: usize = 512 << 10;
 
-static KEPT_SIZE: AtomicUsize = AtomicUsize::new(0);
+static CACHED_SIZE: AtomicUsize = AtomicUsize::new(0);
 
 /// Why a text is no regular expression, in Go's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,7 +76,7 @@ impl Regexp {
         }
     }
 
-    /// The work of [`Regexp::new`], in steps of some ten nanoseconds. It is told in time proportional to the length.
+    /// The work of [`Regexp::new`], in steps of some ten nanoseconds. It is given in time proportional to the length.
     pub fn steps_to_read(pattern: &str) -> usize {
         translated(pattern).map_or(pattern.len(), |(_, steps)| steps)
     }
@@ -99,7 +99,7 @@ impl Regexp {
         self.search(text, Regex::is_match)
     }
 
-    /// The places of the first matches.
+    /// The positions of the first matches.
     pub(crate) fn find(&self, text: &str, most: usize) -> Result<Vec<Range<usize>>, RegexpError> {
         self.search(text, |regex, text| {
             let found = regex.find_iter(text).take(most);
@@ -120,12 +120,12 @@ impl Regexp {
     }
 
     fn kept(&self) -> Option<&Compiled> {
-        let has_room = || KEPT_SIZE.load(Ordering::Relaxed) + self.size <= KEPT_SIZE_LIMIT;
-        if self.kept.get().is_none() && !has_room() {
+        let has_capacity = || CACHED_SIZE.load(Ordering::Relaxed) + self.size <= CACHED_SIZE_LIMIT;
+        if self.kept.get().is_none() && !has_capacity() {
             return None;
         }
         let keep = || {
-            KEPT_SIZE.fetch_add(self.size, Ordering::Relaxed);
+            CACHED_SIZE.fetch_add(self.size, Ordering::Relaxed);
             self.compile().ok()
         };
         self.kept.get_or_init(keep).as_ref()
@@ -149,7 +149,7 @@ impl Regexp {
 impl Drop for Regexp {
     fn drop(&mut self) {
         if self.kept.get().is_some() {
-            KEPT_SIZE.fetch_sub(self.size, Ordering::Relaxed);
+            CACHED_SIZE.fetch_sub(self.size, Ordering::Relaxed);
         }
     }
 }

@@ -1,10 +1,12 @@
 //! What expressions need to know about the schema of a JSON value. Whoever has a schema implements [`Schema`] on its nodes.
 //!
 //! Types are taken from it while an expression is checked, sizes while its cost is estimated, and formats while it runs.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/common/schemas.go`.
 
 /// One node of a structural schema.
 pub trait Schema: Send + Sync {
-    /// What a value is, and what lies in it.
+    /// What a value is, and what is in it.
     fn shape(&self) -> Shape<'_>;
 
     /// The schema of a property by its name in JSON (`kube-api`, not `kube__dash__api`). Only objects have any, and maps whose
@@ -35,7 +37,7 @@ pub trait Schema: Send + Sync {
         None
     }
 
-    /// The fewest bytes that a value takes as JSON. Schemas that are asked often may keep the answer.
+    /// The fewest bytes that a value takes as JSON. Schemas that are asked often may cache the result.
     fn smallest_size(&self) -> i64 {
         smallest_size(self)
     }
@@ -197,7 +199,7 @@ pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
     let given = schema.max_size().map(|size| size.max(0));
     let most = match schema.shape() {
         Shape::String => match (given, schema.longest_choice()) {
-            // A character takes up to four bytes.
+            // A character needs at most four bytes.
             (Some(length), _) => length.saturating_mul(4),
             (None, Some(length)) => length as i64,
             (None, None) => REQUEST - 2,

@@ -1,26 +1,28 @@
 //! An expression's text, and what is wrong with it, shown in upstream's form.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/common/source.go`.
 
 use std::fmt;
 
 /// Where something is, in characters from the beginning. None where it is nowhere in particular.
-pub(crate) type Place = Option<u32>;
+pub(crate) type Position = Option<u32>;
 
-/// Messages that are told at most.
-const MOST: usize = 100;
+/// Messages that are reported at most.
+const MAX_ISSUES: usize = 100;
 /// A longer line is not shown.
 const MAX_LINE: usize = 16_384;
 
 /// What is wrong with an expression, as `ERROR: <input>:1:3: …` with the line and a mark below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Issues {
-    told: Vec<Issue>,
+    reported: Vec<Issue>,
     more: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Issue {
     /// Line and column, both from one. An empty text has nothing in column 0.
-    place: Option<(usize, usize)>,
+    position: Option<(usize, usize)>,
     message: String,
     line: Option<String>,
 }
@@ -30,7 +32,7 @@ impl std::error::Error for Issues {}
 /// Collects what is wrong while a text is read and checked.
 pub(crate) struct Source<'t> {
     text: &'t str,
-    found: Vec<(Place, String)>,
+    found: Vec<(Position, String)>,
 }
 
 impl<'t> Source<'t> {
@@ -45,13 +47,13 @@ impl<'t> Source<'t> {
         self.text
     }
 
-    pub(crate) fn report(&mut self, place: Place, message: impl Into<String>) {
-        self.found.push((place, message.into()));
+    pub(crate) fn report(&mut self, position: Position, message: impl Into<String>) {
+        self.found.push((position, message.into()));
     }
 
-    /// Whether no more of what is wrong will be told.
+    /// Whether no more of what is wrong will be reported.
     pub(crate) fn is_full(&self) -> bool {
-        self.found.len() >= MOST
+        self.found.len() >= MAX_ISSUES
     }
 
     pub(crate) fn is_fine(&self) -> bool {
@@ -63,29 +65,29 @@ impl<'t> Source<'t> {
         if self.found.is_empty() {
             return Ok(());
         }
-        let mut told: Vec<Issue> = self
+        let mut reported: Vec<Issue> = self
             .found
             .iter()
-            .take(MOST)
+            .take(MAX_ISSUES)
             .map(|found| self.show(found))
             .collect();
-        told.sort_by_key(|issue| issue.place);
+        reported.sort_by_key(|issue| issue.position);
         Err(Issues {
-            told,
-            more: self.found.len().saturating_sub(MOST),
+            reported,
+            more: self.found.len().saturating_sub(MAX_ISSUES),
         })
     }
 
-    fn show(&self, (place, message): &(Place, String)) -> Issue {
+    fn show(&self, (position, message): &(Position, String)) -> Issue {
         let message = message.clone();
-        let Some(place) = *place else {
+        let Some(position) = *position else {
             return Issue {
-                place: None,
+                position: None,
                 message,
                 line: None,
             };
         };
-        let mut left = place as usize;
+        let mut left = position as usize;
         let mut number = 1;
         let mut lines = self.text.split('\n').peekable();
         while let Some(line) = lines.next() {
@@ -94,7 +96,7 @@ impl<'t> Source<'t> {
                 let shown = (line.len() <= MAX_LINE).then(|| line.replace('\t', " "));
                 let empty = self.text.is_empty();
                 return Issue {
-                    place: Some((number, if empty { 0 } else { left + 1 })),
+                    position: Some((number, if empty { 0 } else { left + 1 })),
                     message,
                     line: shown.filter(|_| !empty),
                 };
@@ -103,7 +105,7 @@ impl<'t> Source<'t> {
             number += 1;
         }
         Issue {
-            place: None,
+            position: None,
             message,
             line: None,
         }
@@ -112,7 +114,7 @@ impl<'t> Source<'t> {
 
 impl fmt::Display for Issues {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, issue) in self.told.iter().enumerate() {
+        for (index, issue) in self.reported.iter().enumerate() {
             if index > 0 {
                 f.write_str("\n")?;
             }
@@ -127,7 +129,7 @@ impl fmt::Display for Issues {
 
 impl fmt::Display for Issue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some((line, column)) = self.place else {
+        let Some((line, column)) = self.position else {
             return write!(f, "ERROR: <input>:-1:0: {}", self.message);
         };
         write!(f, "ERROR: <input>:{line}:{column}: {}", self.message)?;

@@ -1,6 +1,8 @@
 //! The types that expressions have before they run.
 //!
-//! They are read from schemas when they are asked for: an object's type knows where its schema lies, not what is in it.
+//! They are read from schemas when they are asked for: an object's type knows where its schema is, not what is in it.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/common/types/types.go`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,7 +35,7 @@ pub enum Type<'s> {
     Object(Object<'s>),
     /// Stands for a type that is not settled yet.
     Parameter(u32),
-    /// Of an expression that is wrong; it fits everywhere, so that one mistake is told once.
+    /// Of an expression that is wrong; it fits everywhere, so that one mistake is reported once.
     Error,
 }
 
@@ -218,8 +220,8 @@ impl<'s> Type<'s> {
     }
 
     /// As messages about a wrong expression write it: `timestamp` and `null`, where [`Display`](fmt::Display) has the full names.
-    pub(crate) fn in_messages(&self) -> Shown<'_, 's> {
-        Shown {
+    pub(crate) fn in_messages(&self) -> TypeDisplay<'_, 's> {
+        TypeDisplay {
             kind: self,
             short: true,
         }
@@ -228,7 +230,7 @@ impl<'s> Type<'s> {
 
 impl fmt::Display for Type<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = Shown {
+        let shown = TypeDisplay {
             kind: self,
             short: false,
         };
@@ -237,15 +239,15 @@ impl fmt::Display for Type<'_> {
 }
 
 /// A type as text.
-pub(crate) struct Shown<'t, 's> {
+pub(crate) struct TypeDisplay<'t, 's> {
     kind: &'t Type<'s>,
     short: bool,
 }
 
-impl fmt::Display for Shown<'_, '_> {
+impl fmt::Display for TypeDisplay<'_, '_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let short = self.short;
-        let inner = |kind| Shown { kind, short };
+        let inner = |kind| TypeDisplay { kind, short };
         let either = |brief, full| if short { brief } else { full };
         match self.kind {
             Type::Dyn => f.write_str("dyn"),

@@ -1,6 +1,8 @@
 //! Values that expressions work with.
 //!
 //! Texts, lists and maps of JSON stay where they are: a value is a reference to them, with the schema that says what they mean.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/common/types`.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ pub(crate) use json::from_json;
 pub use list::List;
 pub(crate) use list::concatenate;
 pub use map::Map;
-pub(crate) use map::{Key, MadeMap};
+pub(crate) use map::{Key, OwnedMap};
 pub(crate) use text::{display, no_such_key};
 pub use time::Timestamp;
 pub(crate) use time::{duration_text, parse_duration, parse_worded_duration};
@@ -150,11 +152,11 @@ impl<'v> Value<'v> {
         Value::List(List::from(values))
     }
 
-    /// How many lists, maps and the like that expressions made lie within each other. JSON has its own limit.
+    /// How many lists, maps and the like that expressions made are nested. JSON has its own limit.
     pub(crate) fn depth(&self) -> u32 {
         match self {
-            Value::List(List::Made(list)) => list.depth,
-            Value::Map(Map::Made(entries)) => entries.depth,
+            Value::List(List::Owned(list)) => list.depth,
+            Value::Map(Map::Owned(entries)) => entries.depth,
             Value::Message(message) => message.depth,
             Value::Optional(Some(value)) => value.depth() + 1,
             _ => 0,

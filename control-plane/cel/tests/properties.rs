@@ -8,7 +8,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::json;
 
 /// One evaluation has some tenth of a second; machines that are busy get more.
-const PATIENCE: Duration = Duration::from_secs(5);
+const EVALUATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn runner(cases: u32) -> TestRunner {
     let config = Config {
@@ -39,7 +39,11 @@ fn run(text: &str) {
             let _ = value.map(|value| value.to_json());
         }
     }
-    assert!(start.elapsed() < PATIENCE, "{text}: {:?}", start.elapsed());
+    assert!(
+        start.elapsed() < EVALUATION_TIMEOUT,
+        "{text}: {:?}",
+        start.elapsed()
+    );
 }
 
 #[test]
@@ -172,9 +176,9 @@ fn what_grows_with_every_step_is_stopped() {
     }
 }
 
-/// What the arithmetic behind prices, times and patterns cannot hold, or could only with a stack without end.
+/// What the arithmetic behind costs, times and patterns cannot hold, or could only with a stack without end.
 #[test]
-fn the_largest_of_everything_is_taken_or_refused() {
+fn the_largest_of_everything_is_taken_or_rejected() {
     let quotes = "\\\\Q\\\\E".repeat(16_000);
     let wide = "(?i)".to_owned() + &"[ -\u{10ffff}]".repeat(10_000);
     for text in [
@@ -219,7 +223,7 @@ fn the_stack_is_deep_enough() {
         ("true ? 1 : ", "1", ""),
         ("dyn(", "1", ")"),
     ];
-    let work = move || {
+    let tracker = move || {
         for (open, middle, close) in nested {
             for depth in [100, 240, 249, 250, 300, 10_000] {
                 run(&format!(
@@ -231,6 +235,8 @@ fn the_stack_is_deep_enough() {
         }
     };
     // As much as a thread of the API server has.
-    let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(work);
+    let thread = std::thread::Builder::new()
+        .stack_size(2 << 20)
+        .spawn(tracker);
     thread.expect("a thread").join().expect("nothing overflows");
 }

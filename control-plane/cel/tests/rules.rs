@@ -175,7 +175,7 @@ fn values_are_what_their_schema_says() {
 }
 
 #[test]
-fn mistakes_are_told_with_their_place() {
+fn errors_are_reported_with_their_position() {
     check(
         "self.spec.min == 'a'",
         "ERROR: <input>:1:15: found no matching overload for '_==_' applied to '(int, string)'",

@@ -3,13 +3,15 @@
 //! It follows KEP-555: every field has owners, kept in `metadata.managedFields`; an apply states what its manager wants,
 //! conflicts where others own a changed field, and removes what it no longer states. Objects come in and go out in one
 //! version of the API. It knows the schema table, not kinds, requests or storage; the time is handed in.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
 
 mod compare;
+mod fast_path;
 mod field_set;
 mod managed;
 mod merge;
 mod path;
-mod renewal;
 mod reset;
 mod shape;
 mod track;
@@ -22,7 +24,7 @@ use serde_json::{Map, Value};
 pub use field_set::FieldSet;
 pub use path::{PathElement, Scalar};
 pub use reset::reset_fields;
-pub use shape::{Node, Place, Shape, keyed_element, set_element};
+pub use shape::{Node, Shape, TypeRef, keyed_element, set_element};
 pub use track::update_managed_fields;
 pub use versions::{OtherVersion, Versions};
 
@@ -30,7 +32,7 @@ use crate::schema::{Form, Schema, TypeId, decode};
 use crate::status::go_json;
 use managed::{Manager, Managers};
 use track::{strip, tracked};
-use updater::{MayTake, Updater};
+use updater::{ConflictPolicy, Updater};
 
 /// The manager of the fields that an object had before it was first applied.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -42,9 +44,9 @@ const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
 
 /// The type of an object as a whole.
 pub trait ObjectType: Copy {
-    type Place: Place;
+    type TypeRef: TypeRef;
 
-    fn root(self) -> Self::Place;
+    fn root(self) -> Self::TypeRef;
 
     /// Brings an object into the form of stored ones; `false` if it does not fit.
     fn complete(self, object: &mut Value) -> bool;
@@ -54,7 +56,7 @@ pub trait ObjectType: Copy {
 }
 
 impl ObjectType for TypeId {
-    type Place = Node;
+    type TypeRef = Node;
 
     fn root(self) -> Node {
         Node::new(self)
@@ -74,7 +76,7 @@ impl ObjectType for TypeId {
 
 /// Who writes what, and when.
 #[derive(Clone, Copy)]
-pub struct Writer<'a, T> {
+pub struct FieldManager<'a, T> {
     /// The object's type in the version of the request.
     pub object_type: T,
     /// The request's `apiVersion`.
@@ -101,7 +103,7 @@ pub struct Conflict {
     pub path: String,
 }
 
-/// Why an apply was refused.
+/// Why an apply was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// 409 Conflict with this message; one cause of type `FieldManagerConflict` per conflict.
@@ -153,7 +155,7 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
 /// # Errors
 /// Conflicts unless `force`; a configuration that does not fit its type or has `managedFields`.
 pub fn apply<T: ObjectType>(
-    writer: &Writer<'_, T>,
+    writer: &FieldManager<'_, T>,
     live: Option<&Value>,
     config: &Value,
     force: bool,
@@ -196,8 +198,8 @@ pub fn apply<T: ObjectType>(
     }
     let nothing = FieldSet::default();
     let may_take = match force {
-        true => MayTake::All,
-        false => MayTake::Only(&nothing),
+        true => ConflictPolicy::All,
+        false => ConflictPolicy::Only(&nothing),
     };
     let mut applied = try_apply(writer, &old, config, managers.clone(), may_take);
     if writer.manager == "kubectl" {
@@ -224,7 +226,7 @@ pub fn merge_configuration(
     let node = object_type.root();
     walk::validate(node, config)
         .map_err(|error| format!("failed to convert patch object to typed object: {error}"))?;
-    let atomic = walk::atomic_places(node, config);
+    let atomic = walk::atomic_paths(node, config);
     if !atomic.is_empty() {
         return Err(format!(
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}",
@@ -235,18 +237,18 @@ pub fn merge_configuration(
 }
 
 fn try_apply(
-    writer: &Writer<'_, impl ObjectType>,
+    writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
     config: &Value,
     managers: Managers,
-    may_take: MayTake<'_>,
+    may_take: ConflictPolicy<'_>,
 ) -> Result<(Value, Managers), ApplyError> {
     let manager = Manager::new(writer.manager, true, writer.api_version, writer.subresource);
     let (mut new, mut managers) =
         Updater(writer).apply(live, config, managers, &manager, may_take)?;
     strip(&mut managers, &manager);
     let mut decoded = new.clone();
-    // The merged object in the form of the live one tells whether anything changed.
+    // The merged object in the form of the live one says whether anything changed.
     if writer.object_type.complete(&mut decoded) {
         new = decoded;
     }
@@ -261,7 +263,7 @@ fn try_apply(
 /// kubectl moves from client-side to server-side apply without conflicts: it owns what its annotation says and nobody
 /// changed since.
 fn allow_last_applied(
-    writer: &Writer<'_, impl ObjectType>,
+    writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
     config: &Value,
     managers: Managers,
@@ -271,7 +273,7 @@ fn allow_last_applied(
         return applied;
     }
     match last_applied_fields(writer, live) {
-        Some(own) => try_apply(writer, live, config, managers, MayTake::Only(&own)),
+        Some(own) => try_apply(writer, live, config, managers, ConflictPolicy::Only(&own)),
         None => applied,
     }
 }
@@ -281,7 +283,7 @@ fn allow_last_applied(
 /// What kubectl applied is known by its annotation. The rest of such an object is then nobody's: the server or a
 /// controller set it (a job's selector, a pod's token volume), and it must outlive an apply that takes all over.
 fn first_owners(
-    writer: &Writer<'_, impl ObjectType>,
+    writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
 ) -> Result<Managers, ApplyError> {
     let owners = |name| {
@@ -304,7 +306,7 @@ fn first_owners(
 }
 
 /// What client-side apply says it applied, where it fits the request's version.
-fn last_applied(writer: &Writer<'_, impl ObjectType>, live: &Value) -> Option<Value> {
+fn last_applied(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Option<Value> {
     let text = live
         .pointer("/metadata/annotations")?
         .get(LAST_APPLIED)?
@@ -317,7 +319,10 @@ fn last_applied(writer: &Writer<'_, impl ObjectType>, live: &Value) -> Option<Va
     Some(last)
 }
 
-fn last_applied_fields(writer: &Writer<'_, impl ObjectType>, live: &Value) -> Option<FieldSet> {
+fn last_applied_fields(
+    writer: &FieldManager<'_, impl ObjectType>,
+    live: &Value,
+) -> Option<FieldSet> {
     let last = last_applied(writer, live)?;
     let node = writer.object_type.root();
     let changed = compare::compare(node, &last, live).ok()?;

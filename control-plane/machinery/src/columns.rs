@@ -1,6 +1,8 @@
 //! Which columns a kind is shown in: one row per kind, one file per family.
 //!
 //! Kinds without a row show name and creation time, as upstream's do.
+//!
+//! Upstream: `pkg/printers/internalversion`.
 
 mod access;
 mod autoscaling;

@@ -1,7 +1,9 @@
-//! Discovery: the documents at `/api`, `/apis` and below that tell a client what is served.
+//! Discovery: the documents at `/api`, `/apis` and below that show a client what is served.
 //!
 //! Everything comes from the table of kinds. Documents are small and change only when the table does, so they are made
 //! whole and may be kept by the caller. Follows upstream's legacy discovery and aggregated discovery (KEP-3352).
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
 
 mod aggregated;
 

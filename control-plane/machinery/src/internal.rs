@@ -1,13 +1,15 @@
 //! Values as upstream's messages show them: in the Go types that an API server keeps for itself.
 //!
-//! Those types differ from the published ones in the names, order and places of fields, and they show `null` for what is
+//! Those types differ from the published ones in the names, order and nesting of fields, and they show `null` for what is
 //! unset. The table of them is data (`scripts/generate-internal-types.py`); it is read when the first such message is made,
 //! and nothing here costs a write that is accepted. Knows no kinds and no rules.
 //!
-//! The table has a line for each struct: its name (`core.Toleration`), then its fields in order, each `Name:place:type` and
-//! perhaps `:flags`. An empty place is the name itself; `a.b` lies deeper, `^a` in the object that holds this one, `.` is this
+//! The table has a line for each struct: its name (`core.Toleration`), then its fields in order, each `Name:json_path:type` and
+//! perhaps `:flags`. An empty path is the name itself; `a.b` is deeper, `^a` in the object that holds this one, `.` is this
 //! very value, and `-` is nowhere. Types: `s` string, `t` bool, `n` number, `q` Quantity, `x` IntOrString, `T` and `M` times,
 //! `b` bytes, `a` anything, `*` pointer to, `[]` list of, `{}` map of, or a struct's name. Flags: `e` omitempty, `z` omitzero.
+//!
+//! Upstream: `pkg/apis`.
 
 mod diff;
 
@@ -19,14 +21,14 @@ use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use serde_json::{Map, Value};
 
-use crate::quantity::canonical_quantity;
+use crate::canonical_quantity;
 use crate::status::escape_html;
 
 static TABLE: &[u8] = include_bytes!("../data/internal-types.txt.gz");
 
 struct Field {
     name: &'static str,
-    place: &'static str,
+    json_path: &'static str,
     go_type: &'static str,
     flags: &'static str,
 }
@@ -40,7 +42,7 @@ pub fn as_internal<'v>(go_type: &str, value: impl Into<Option<&'v Value>>) -> Va
     print(go_type, value.into(), None)
 }
 
-/// What changed between two values of a type, as upstream ends the message of a refused update.
+/// What changed between two values of a type, as upstream ends the message of a rejected update.
 pub fn internal_diff<'v>(
     go_type: &str,
     old: impl Into<Option<&'v Value>>,
@@ -78,11 +80,15 @@ fn table() -> &'static Table {
 fn field(word: &'static str) -> Field {
     let mut parts = word.split(':');
     let mut part = || parts.next().unwrap_or_default();
-    let (name, place, go_type, flags) = (part(), part(), part(), part());
-    let place = if place.is_empty() { name } else { place };
+    let (name, json_path, go_type, flags) = (part(), part(), part(), part());
+    let json_path = if json_path.is_empty() {
+        name
+    } else {
+        json_path
+    };
     Field {
         name,
-        place,
+        json_path,
         go_type,
         flags,
     }
@@ -138,13 +144,13 @@ fn structure(fields: &[Field], value: Option<&Value>, holder: Option<&Value>) ->
 
 impl Field {
     fn find<'v>(&self, value: Option<&'v Value>, holder: Option<&'v Value>) -> Option<&'v Value> {
-        if self.place == "." {
+        if self.json_path == "." {
             return value.filter(|value| self.fits(value));
         }
-        match self.place.strip_prefix('^') {
-            Some(place) => holder?.get(place),
+        match self.json_path.strip_prefix('^') {
+            Some(json_path) => holder?.get(json_path),
             None => {
-                let within = |v: &'v Value| self.place.split('.').try_fold(v, |v, s| v.get(s));
+                let within = |v: &'v Value| self.json_path.split('.').try_fold(v, |v, s| v.get(s));
                 let value = value?;
                 // What is published as `metadata` stands among the other fields.
                 within(value).or_else(|| value.get("metadata").and_then(within))
@@ -216,7 +222,7 @@ mod tests {
                 json!({"matchLabels": {"b": "1", "a": "2"}, "matchExpressions": []}),
                 r#"{"matchLabels":{"a":"2","b":"1"}}"#,
             ),
-            // Fields that lie elsewhere in the published type.
+            // Fields that are elsewhere in the published type.
             (
                 "apiextensions.JSONSchemaPropsOrBool",
                 json!(true),

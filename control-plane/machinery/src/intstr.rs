@@ -1,4 +1,6 @@
 //! `IntOrString`: a number, or a percentage of one, or the name of a port.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/intstr`.
 
 use serde_json::Value;
 

@@ -3,6 +3,8 @@
 //! One row per group and kind; a custom resource has one for each version, because its versions differ in what they
 //! offer. The request pipeline, discovery, the store's keys and the watch caches all read rows; nothing
 //! branches on a kind's name. Rows are data and may be made at run time, so that custom resources are rows like others.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/schema`.
 
 mod table;
 mod verbs;
@@ -15,7 +17,7 @@ pub use verbs::{Verb, Verbs};
 /// Text of a row: static for built-in kinds, owned for those added at run time.
 pub type Text = Cow<'static, str>;
 
-/// Where every object lies in the store.
+/// Where every object is in the store.
 pub const STORAGE_ROOT: &str = "/registry";
 
 /// One row of the table of kinds.
@@ -46,9 +48,9 @@ pub struct Kind {
     pub generation: bool,
     /// Field selectors beside `metadata.name` and `metadata.namespace`.
     pub selectable_fields: Vec<SelectableField>,
-    /// What an unsupported field selector is told.
+    /// The error text for an unsupported field selector.
     pub field_selector_errors: FieldSelectorErrors,
-    /// For a custom resource what tells the states of its definition apart; none for built-in kinds.
+    /// For a custom resource what distinguishes the states of its CRD; none for built-in kinds.
     pub definition: Option<Text>,
 }
 
@@ -75,7 +77,7 @@ pub struct SelectableField {
     pub absent: Text,
 }
 
-/// Upstream words the refusal of a field selector in three ways.
+/// Upstream words the rejection of a field selector in three ways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldSelectorErrors {
     /// Kinds without own fields.
@@ -115,19 +117,6 @@ impl Kind {
     /// `apiVersion` for a served version: `v1`, `apps/v1`.
     pub fn api_version(&self, version: &str) -> String {
         group_version(&self.group, version)
-    }
-
-    /// `apiVersion` of the stored form.
-    pub fn storage_api_version(&self) -> String {
-        group_version(&self.storage_group, &self.storage_version)
-    }
-
-    /// The resource as messages name it: `deployments.apps`, `pods`.
-    pub fn qualified_resource(&self) -> String {
-        match self.group.as_ref() {
-            "" => self.plural.to_string(),
-            group => format!("{}.{group}", self.plural),
-        }
     }
 
     /// The store's key of an object. `namespace` is empty for cluster-scoped kinds.
@@ -172,7 +161,7 @@ impl Kind {
     /// The selectable field called `label`, `metadata.*` included.
     ///
     /// # Errors
-    /// Upstream's sentence when the kind cannot be filtered by it; the caller answers 400.
+    /// Upstream's message when the kind cannot be filtered by it; the caller responds with 400.
     pub fn selectable_field(&self, label: &str) -> Result<FieldRef<'_>, String> {
         match label {
             "metadata.name" => return Ok(FieldRef::Name),
@@ -284,9 +273,9 @@ mod tests {
     }
 
     #[test]
-    fn field_selectors_are_refused_in_upstreams_words() {
+    fn field_selectors_are_rejected_in_upstreams_words() {
         let table = KindTable::builtin();
-        let refusal = |group, kind, label| {
+        let rejection = |group, kind, label| {
             table
                 .kind(group, kind)
                 .expect(kind)
@@ -295,12 +284,12 @@ mod tests {
                 .expect_err("unsupported")
         };
         assert_eq!(
-            refusal("", "ConfigMap", "a"),
+            rejection("", "ConfigMap", "a"),
             r#""a" is not a known field selector: only "metadata.name", "metadata.namespace""#
         );
-        assert_eq!(refusal("", "Pod", "a"), "field label not supported: a");
+        assert_eq!(rejection("", "Pod", "a"), "field label not supported: a");
         assert_eq!(
-            refusal("batch", "Job", "a"),
+            rejection("batch", "Job", "a"),
             r#"field label "a" not supported for Job"#
         );
         assert!(

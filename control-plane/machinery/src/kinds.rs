@@ -2,6 +2,8 @@
 //!
 //! Only what is stable in Kubernetes 1.36 is served; beta and alpha versions are off by default upstream too. `metrics.k8s.io` is
 //! there besides, which clusters otherwise have from metrics-server.
+//!
+//! Upstream: `pkg/registry`.
 
 mod apps;
 mod core;

@@ -1,13 +1,13 @@
 //! api-machinery: what Kubernetes' API is made of, as pure data and functions.
 //!
-//! Kinds, discovery, errors, selectors, quantities, names, tables, schemas. Nothing here does I/O, reads a clock or draws a
-//! random number: whatever changes is handed in. Must not know the store, HTTP libraries or who calls.
+//! Kinds, discovery, errors, selectors, quantities, names, tables, schemas. Nothing here does I/O or reads a clock, and only
+//! [`new_uid`] draws a random number: all else that changes is handed in. Must not know the store, HTTP libraries or who calls.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery`.
 
 mod apply;
 mod columns;
-mod cron;
 mod discovery;
-mod duration;
 mod internal;
 mod intstr;
 mod kind;
@@ -18,8 +18,8 @@ mod names;
 mod nesting;
 mod openapi;
 mod patch;
+mod pod_references;
 mod protobuf;
-mod quantity;
 mod response;
 pub mod scan;
 mod schema;
@@ -28,20 +28,23 @@ mod status;
 mod strategic_merge;
 mod table;
 mod time;
+mod uid;
 
 pub use apply::{
-    ApplyError, Conflict, FieldSet, Node, ObjectType, OtherVersion, PathElement, Place, Scalar,
-    Shape, Versions, Writer, apply, keyed_element, merge_configuration, reset_fields, set_element,
-    update_managed_fields,
+    ApplyError, Conflict, FieldManager, FieldSet, Node, ObjectType, OtherVersion, PathElement,
+    Scalar, Shape, TypeRef, Versions, apply, keyed_element, merge_configuration, reset_fields,
+    set_element, update_managed_fields,
 };
 pub use columns::ColumnSet;
-pub use cron::{Schedule, ScheduleError, is_time_zone};
+pub use component_helpers::{
+    DurationError, Quantity, QuantityError, QuantityFormat, Schedule, ScheduleError,
+    canonical_quantity, format_duration, is_time_zone, parse_duration,
+};
 pub use discovery::{
     AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList,
     ApiResourceList, ApiVersions, aggregated_api, aggregated_apis, api_group, api_group_list,
     api_resource_list, api_versions, storage_version_hash,
 };
-pub use duration::{DurationError, parse_duration};
 pub use internal::{as_internal, internal_diff, is_internal_type};
 pub use intstr::{IntOrString, IntOrStringError};
 pub use kind::{
@@ -70,19 +73,21 @@ pub use openapi::{
 pub use patch::{
     JsonPatch, MAX_JSON_PATCH_OPERATIONS, PatchError, apply_merge_patch, parse_merge_patch,
 };
+pub use pod_references::{
+    MIRROR_ANNOTATION, is_mirror, pod_names, pod_references, volume_names_secret,
+};
 pub use protobuf::{
     PROTOBUF_LIST_TAIL, PROTOBUF_MAGIC, PROTOBUF_MEDIA_TYPE, ProtobufError, ProtobufObject,
     decode_protobuf, is_protobuf, protobuf_event, protobuf_item_head_length, protobuf_list_head,
     protobuf_metadata, put_protobuf_item_head,
 };
-pub use quantity::{Quantity, QuantityError, QuantityFormat, canonical_quantity};
 pub use response::{ListResponse, ResponseError, decode_response, parse_response};
 pub use schema::{
     DecodeError, Definition, DefinitionForm, DefinitionKind, EmptyField, Field, Form, List, ListId,
     ListType, Map, MapId, MapType, ParsedJson, Reference, References, Referent, Schema,
-    StrictError, SyntaxError, TimeError, Type, TypeId, apply_defaults, decode, decode_telling,
-    forget_empty_lists, in_document_order, parse_json, parse_stored, parse_time,
-    strict_decoding_message, value_name,
+    StrictError, SyntaxError, TimeError, Type, TypeId, apply_defaults, decode,
+    decode_reporting_empty, forget_empty_lists, in_document_order, parse_json, parse_stored,
+    parse_time, strict_decoding_message, value_name,
 };
 pub use selector::{
     FieldMatcher, FieldSelector, FieldTerm, LabelLookup, LabelSelector, Operator, Requirement,
@@ -99,6 +104,6 @@ pub use table::{
     scale_columns,
 };
 pub use time::{
-    SignedDuration, Timestamp, format_duration, format_micro_time, format_time, human_duration,
-    human_seconds,
+    SignedDuration, Timestamp, format_micro_time, format_time, human_duration, human_seconds,
 };
+pub use uid::new_uid;

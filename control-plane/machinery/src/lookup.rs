@@ -79,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn answers_as_the_map_does(one in value(), other in value()) {
+        fn lookups_agree_with_the_map(one in value(), other in value()) {
             prop_assert_eq!(same(&one, &other), one == other);
             let mut sorted = one.clone();
             sorted.sort_all_objects();

@@ -2,6 +2,8 @@
 //!
 //! The caches and the store see an object as bytes and need only its metadata; the pipeline has it as a `Value`. Knows no
 //! kind.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1`.
 
 mod object;
 mod partial;

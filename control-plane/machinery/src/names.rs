@@ -1,7 +1,9 @@
-//! What names, labels and keys may look like, with upstream's sentences when they do not.
+//! What names, labels and keys may look like, with upstream's messages when they do not.
 //!
-//! Each check returns the list of sentences (empty when all is well); the caller adds the field. The checks read bytes and
-//! use no regular expressions, since every write passes through them. The patterns appear only in the sentences.
+//! Each check returns the list of messages (empty when all is well); the caller adds the field. The checks read bytes and
+//! use no regular expressions, since every write passes through them. The patterns appear only in the messages.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation`.
 
 mod generate;
 mod keys;
@@ -164,7 +166,7 @@ pub fn wildcard_subdomain_errors(value: &str) -> Vec<String> {
 
 /// A name with an optional DNS subdomain and a slash before it: keys of labels and annotations, finalizers, resources.
 pub fn qualified_name_errors(value: &str) -> Vec<String> {
-    const WORDS: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
+    const MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
                          alphanumeric character";
     const EXAMPLES: [&str; 3] = ["MyName", "my.name", "123-abc"];
     let mut errors = Vec::new();
@@ -173,7 +175,7 @@ pub fn qualified_name_errors(value: &str) -> Vec<String> {
         Some((_, rest)) if rest.contains('/') => {
             return vec![format!(
                 "a valid label key {} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
-                regex_error(WORDS, QUALIFIED, &EXAMPLES)
+                regex_error(MESSAGE, QUALIFIED, &EXAMPLES)
             )];
         }
         Some((prefix, name)) => {
@@ -194,7 +196,7 @@ pub fn qualified_name_errors(value: &str) -> Vec<String> {
     if !matches(name, |b| b.is_ascii_alphanumeric(), b"-_.") {
         errors.push(format!(
             "name part {}",
-            regex_error(WORDS, QUALIFIED, &EXAMPLES)
+            regex_error(MESSAGE, QUALIFIED, &EXAMPLES)
         ));
     }
     errors
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_are_upstreams() {
+    fn messages_are_upstreams() {
         check(dns_label_errors("a.b"), &["must not contain dots"]);
         check(underscored_subdomain_errors("_http._tcp.a_b"), &[]);
         for wrong in ["a_", "__a", "a..b", "A", ""] {

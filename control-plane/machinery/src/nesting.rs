@@ -1,4 +1,4 @@
-//! How many values a document may hold, and how deep they may lie within each other.
+//! How many values a document may hold, and how deep they may be nested.
 //!
 //! It is here because a value takes fifty times the two bytes that it can be written in, and because whatever is deeper than
 //! the JSON parser reads could be stored and never be read again.

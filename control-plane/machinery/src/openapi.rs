@@ -1,8 +1,10 @@
 //! OpenAPI documents of the API: one v3 document per group and version, their index, and the v2 document of everything.
 //!
-//! They are generated from the table of kinds and the schema table; sentences come from `descriptions`. Documents are big
+//! They are generated from the table of kinds and the schema table; descriptions come from `descriptions`. Documents are big
 //! (the core group's is two megabytes), so they are written piece by piece to a writer and never held as a tree; the
 //! caller keeps the compressed bytes, if anything. Must not know HTTP.
+//!
+//! Upstream: `vendor/k8s.io/kube-openapi/pkg/builder3`.
 
 mod custom;
 mod definitions;
@@ -26,7 +28,7 @@ use operations::GroupVersion;
 pub use custom::{CustomKind, custom_definition_name, field_description, write_custom_openapi_v3};
 pub use v2::{OpenApiParts, openapi_v2, openapi_v2_protobuf};
 
-/// The index that `/openapi/v3` answers: for every document its URL, which carries a hash of what the document is made of.
+/// The index that `/openapi/v3` returns: for every document its URL, which carries a hash of what the document is made of.
 pub fn openapi_v3_index(table: &KindTable) -> Value {
     let mut paths = Map::new();
     for path in document_paths(table) {
@@ -65,18 +67,18 @@ pub fn write_openapi_v3(table: &KindTable, path: &str, out: &mut dyn Write) -> i
         ["apis", group, version] => Some((group, version)),
         _ => None,
     };
-    let mut wanted = BTreeSet::new();
+    let mut expected = BTreeSet::new();
     out.write_all(
         br#"{"openapi":"3.0.0","info":{"title":"Kubernetes","version":"unversioned"},"paths":{"#,
     )?;
     for (index, (path, item)) in paths.iter().enumerate() {
         let mut item = item.clone();
-        collect_references(schema, &mut item, &mut wanted);
+        collect_references(schema, &mut item, &mut expected);
         write_entry(out, index, path, &item)?;
     }
     out.write_all(br#"},"components":{"schemas":{"#)?;
     let writer = Writer::new(schema, Dialect::V3, group_version);
-    for (index, id) in closure(schema, wanted).into_iter().enumerate() {
+    for (index, id) in closure(schema, expected).into_iter().enumerate() {
         write_entry(
             out,
             index,
@@ -160,10 +162,10 @@ fn collect_references(schema: &Schema, value: &mut Value, found: &mut BTreeSet<T
     }
 }
 
-/// Everything that `wanted` refers to, itself included, sorted by name.
-fn closure(schema: &Schema, wanted: BTreeSet<TypeId>) -> BTreeSet<TypeId> {
+/// Everything that `expected` refers to, itself included, sorted by name.
+fn closure(schema: &Schema, expected: BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     let mut known = BTreeSet::new();
-    let mut open: Vec<TypeId> = wanted.into_iter().collect();
+    let mut open: Vec<TypeId> = expected.into_iter().collect();
     while let Some(id) = open.pop() {
         if known.insert(id) {
             let fields = &schema.definition(id).fields;

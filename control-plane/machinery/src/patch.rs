@@ -1,11 +1,13 @@
-//! JSON patch (RFC 6902) and JSON merge patch (RFC 7386), with upstream's refusals.
+//! JSON patch (RFC 6902) and JSON merge patch (RFC 7386), with upstream's rejections.
 //!
-//! Strategic merge patch needs the schema and lies elsewhere.
+//! Strategic merge patch needs the schema and is elsewhere.
+//!
+//! Upstream: `vendor/gopkg.in/evanphx/json-patch.v4`.
 
+mod error;
 mod from_end;
 mod lenient;
 mod limits;
-mod refusal;
 
 use std::fmt::Display;
 
@@ -13,8 +15,8 @@ use serde_json::Value;
 
 use crate::schema::parse_json;
 use crate::status::{Reason, Status, StatusCause};
-use limits::Spent;
-pub use refusal::PatchError;
+pub use error::PatchError;
+use limits::Usage;
 
 /// Operations that one JSON patch may hold, as upstream limits it.
 pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
@@ -61,7 +63,7 @@ impl JsonPatch {
     ///
     /// # Errors
     /// 422 when an operation cannot be applied or a `test` fails. Upstream does not say which; of a patch that makes too
-    /// much of an object the cause is told.
+    /// much of an object the cause is reported.
     pub fn apply(&self, object: &Value) -> Result<Value, Status> {
         self.try_apply(object).map_err(|error| match error {
             PatchError::Limit(message) => Status::rejected().with_cause(StatusCause {
@@ -72,21 +74,19 @@ impl JsonPatch {
         })
     }
 
-    /// As [`JsonPatch::apply`], for callers who tell why it failed.
+    /// As [`JsonPatch::apply`], for callers who report why it failed.
     ///
     /// # Errors
     /// Why the first operation that fails could not be carried out.
     pub fn try_apply(&self, object: &Value) -> Result<Value, PatchError> {
         let mut patched = object.clone();
-        let mut spent = Spent::default();
+        let mut usage = Usage::default();
         for operation in self.0.iter() {
             let operation = from_end::resolved(&patched, operation);
             let Some(operation) = lenient::strict(&patched, &operation) else {
                 continue;
             };
-            spent
-                .count(&patched, &operation)
-                .map_err(PatchError::Limit)?;
+            usage.count(&patched, &operation)?;
             json_patch::patch_unsafe(&mut patched, std::slice::from_ref(&*operation))
                 .map_err(|_| PatchError::of(&patched, &operation))?;
         }
@@ -97,7 +97,7 @@ impl JsonPatch {
 /// Reads a merge patch document.
 ///
 /// # Errors
-/// 400 for a document that is no JSON object.
+/// 400 for a document that is not a JSON object.
 pub fn parse_merge_patch(body: &[u8]) -> Result<Value, Status> {
     match serde_json::from_slice(body) {
         Ok(patch @ Value::Object(_)) => Ok(patch),
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patches_apply_or_refuse() {
+    fn patches_apply_or_reject() {
         let object = json!({"a": {"b": 1}, "c": [1, 2]});
         let patch = JsonPatch::parse(
             br#"[{"op":"test","path":"/a/b","value":1},{"op":"add","path":"/c/-","value":3}]"#,
@@ -211,25 +211,25 @@ mod tests {
     }
 
     #[track_caller]
-    fn refuses(object: &Value, operations: &[Value], why: &str) {
+    fn rejects(object: &Value, operations: &[Value], why: &str) {
         let body = serde_json::to_vec(operations).expect("JSON");
-        let refusal = JsonPatch::parse(&body)
+        let rejection = JsonPatch::parse(&body)
             .expect("a patch")
             .apply(object)
             .expect_err("makes too much");
-        let causes = refusal.details.expect("details").causes;
-        assert_eq!(refusal.code, 422);
+        let causes = rejection.details.expect("details").causes;
+        assert_eq!(rejection.code, 422);
         assert!(causes[0].message.contains(why), "{causes:?}");
     }
 
     #[test]
-    fn patches_that_make_too_much_of_an_object_are_refused() {
+    fn patches_that_make_too_much_of_an_object_are_rejected() {
         let copy = |from: &str, path: &str| json!({"op": "copy", "from": from, "path": path});
         let large = json!({"data": {"a": "x".repeat(1 << 20)}, "list": vec![0; 100_000]});
         let copies: Vec<Value> = (0..10_000)
             .map(|n| copy("/data/a", &format!("/data/{n}")))
             .collect();
-        refuses(&large, &copies, "exceeding the limit 3145728");
+        rejects(&large, &copies, "exceeding the limit 3145728");
         assert!(
             JsonPatch::parse(&serde_json::to_vec(&copies[..2]).expect("JSON"))
                 .expect("a patch")
@@ -237,9 +237,9 @@ mod tests {
                 .is_ok()
         );
         let doubling = vec![copy("", "/data/a"); 10_000];
-        refuses(&json!({"data": {}}), &doubling, "exceed");
+        rejects(&json!({"data": {}}), &doubling, "exceed");
         let first = vec![json!({"op": "add", "path": "/list/0", "value": 1}); 10_000];
-        refuses(&large, &first, "move more than 10000000 values");
+        rejects(&large, &first, "move more than 10000000 values");
         let deeper: Vec<Value> = (0..3000)
             .flat_map(|_| {
                 [
@@ -249,6 +249,6 @@ mod tests {
                 ]
             })
             .collect();
-        refuses(&json!({"data": {}}), &deeper, "exceeded max depth");
+        rejects(&json!({"data": {}}), &deeper, "exceeded max depth");
     }
 }

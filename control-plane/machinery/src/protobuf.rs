@@ -2,6 +2,8 @@
 //!
 //! The bytes are `k8s\0`, then an envelope (`runtime.Unknown`) that names the type and holds the object. Field numbers come
 //! from the schema table, so there is no code per kind.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/serializer/protobuf`.
 
 mod encode;
 mod framing;
@@ -64,7 +66,7 @@ pub enum ProtobufError {
     Depth,
     #[error("proto: the message holds too many elements")]
     Values,
-    #[error("the object is no JSON: {0}")]
+    #[error("the object is not valid JSON: {0}")]
     Json(String),
     #[error("no kind \"{kind}\" is registered for version \"{api_version}\"")]
     Kind { api_version: String, kind: String },

@@ -1,7 +1,7 @@
 //! Looks into an object's JSON without parsing it: where metadata begins, a field's value, the labels.
 //!
-//! The input comes from the store, so it is well-formed; on anything else every function just answers `None`. One pass,
-//! no allocation but for strings that hold escapes.
+//! The input comes from the store, so it is well-formed; on anything else every function just returns `None`. One pass,
+//! no allocation except for strings that hold escapes.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -18,7 +18,7 @@ pub fn from<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
     json.get(seek(json, path)?.at..)
 }
 
-/// Stops before the value at `path`: what lies behind it is not looked at.
+/// Stops before the value at `path`: what is behind it is not looked at.
 fn seek<'a>(json: &'a [u8], path: &[&str]) -> Option<Scanner<'a>> {
     let mut scanner = Scanner { json, at: 0 };
     for step in path {
@@ -73,7 +73,7 @@ pub fn metadata_start(json: &[u8]) -> Option<(usize, bool)> {
     static VERSION: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(b"\"resourceVersion\""));
     let at = seek(json, &["metadata"])?.at;
     let metadata = json.get(at..)?;
-    // Our own writes have none, and most objects tell no other: that is seen at once, however long they are.
+    // Our own writes have none, and most objects name no other: that is seen at once, however long they are.
     let has_version =
         VERSION.find(metadata).is_some() && find(metadata, &["resourceVersion"]).is_some();
     (metadata.first() == Some(&b'{')).then_some((at + 1, has_version))

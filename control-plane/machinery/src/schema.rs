@@ -2,6 +2,8 @@
 //!
 //! It is here so that decoding, defaulting, strategic merge, structured merge, OpenAPI and codecs all walk the same
 //! data instead of code per kind. It knows types only: no kinds' rules, no requests, no storage.
+//!
+//! Upstream: `api/openapi-spec/v3`.
 
 mod base64;
 mod decode;
@@ -18,7 +20,8 @@ use std::sync::OnceLock;
 use serde_json::Value;
 
 pub use decode::{
-    DecodeError, Form, StrictError, decode, decode_telling, strict_decoding_message, value_name,
+    DecodeError, Form, StrictError, decode, decode_reporting_empty, strict_decoding_message,
+    value_name,
 };
 pub use default::apply_defaults;
 pub use empty::EmptyField;
@@ -78,7 +81,7 @@ pub struct List {
     pub item: Type,
     /// What the published schema declares; absent means atomic.
     pub list_type: Option<ListType>,
-    /// `x-kubernetes-list-map-keys`, empty but for [`ListType::Map`].
+    /// `x-kubernetes-list-map-keys`, empty except for [`ListType::Map`].
     pub keys: Box<[&'static str]>,
 }
 

@@ -1,7 +1,9 @@
-//! The `Status` object: Kubernetes' answer when something did not work (and when a delete did).
+//! The `Status` object: Kubernetes' response when something did not work (and when a delete did).
 //!
 //! Every error that leaves the API server is one of these, so the wording, the reason and the code of each constructor are
 //! upstream's own: clients match on them. This file must not know HTTP libraries, the store or any kind.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/errors`.
 
 mod constructors;
 mod field_error;
@@ -16,12 +18,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use component_helpers::go_quote;
 pub use constructors::OBJECT_MODIFIED;
 pub use field_error::{FieldError, FieldErrorType, ShownValue, aggregate_message};
 pub use field_errors::FieldErrors;
 pub use field_path::FieldPath;
 pub(crate) use go_format::escape_html;
-pub use go_format::{go_json, go_quote};
+pub use go_format::go_json;
 pub use response::DeniedRequest;
 pub(crate) use shown::{MAX_PATH_BYTES, MAX_SHOWN_BYTES, shown};
 
@@ -35,7 +38,7 @@ pub struct Status {
     pub reason: Reason,
     /// What happened, for humans.
     pub message: String,
-    /// What the answer is about.
+    /// What the response is about.
     pub details: Option<Box<StatusDetails>>,
     /// `metadata.continue`: where a list may go on although it is no longer consistent.
     pub continue_token: Option<Box<str>>,
@@ -52,7 +55,7 @@ pub struct StatusDetails {
     pub name: String,
     #[serde(skip_serializing_if = "str::is_empty")]
     pub group: String,
-    /// The plural resource name, or the kind in `Invalid` answers.
+    /// The plural resource name, or the kind in `Invalid` responses.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub kind: String,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -247,7 +250,7 @@ mod wire {
                 message: status.message,
                 reason: Cow::Owned(status.reason.as_str().to_owned()),
                 details: status.details,
-                // Upstream leaves the code out of the 200 that answers a delete.
+                // Upstream leaves the code out of the 200 response to a delete.
                 code: if status.code == 200 { 0 } else { status.code },
                 ..Wire::default()
             }

@@ -3,6 +3,8 @@
 //! It is here because `kubectl apply`, `edit`, `label`, `set image` and `rollout undo` send it. It follows the
 //! published semantics: `$patch`, `$retainKeys`, `$setElementOrder/FIELD`, `$deleteFromPrimitiveList/FIELD`.
 //! It knows the schema table only; validation of the result is the caller's.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/strategicpatch`.
 
 mod error;
 mod list;

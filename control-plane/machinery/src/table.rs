@@ -2,6 +2,8 @@
 //!
 //! Columns and cells of a kind come from `columns`; this file makes the document. Cells are read from the stored form of an
 //! object, and ages from the instant that is handed in.
+//!
+//! Upstream: `pkg/printers/tablegenerator.go`.
 
 use serde::Serialize;
 use serde_json::{Value, json};

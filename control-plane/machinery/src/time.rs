@@ -1,11 +1,11 @@
 //! Times as the API writes them, and ages as `kubectl get` shows them.
 //!
 //! `metav1.Time` has whole seconds, `metav1.MicroTime` six decimals, both in UTC. The clock is always handed in.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/duration`.
 
 use jiff::fmt::temporal::DateTimePrinter;
 pub use jiff::{SignedDuration, Timestamp};
-
-const SECOND: u128 = 1_000_000_000;
 
 /// `metav1.Time`: `2026-11-22T18:27:26Z`.
 pub fn format_time(time: Timestamp) -> String {
@@ -15,29 +15,6 @@ pub fn format_time(time: Timestamp) -> String {
 /// `metav1.MicroTime`: `2026-11-22T18:27:26.000123Z`.
 pub fn format_micro_time(time: Timestamp) -> String {
     const { DateTimePrinter::new().precision(Some(6)) }.timestamp_to_string(&time)
-}
-
-/// `metav1.Duration`, as Go writes it: `1m15.5s`, `250ms`, `0s`. It is read by `str::parse`.
-pub fn format_duration(duration: SignedDuration) -> String {
-    const SMALL: [(u128, &str); 3] = [(1_000_000, "ms"), (1000, "µs"), (1, "ns")];
-    let nanos = duration.as_nanos().unsigned_abs();
-    let sign = if duration.is_negative() { "-" } else { "" };
-    let in_unit = |nanos: u128, unit: u128| {
-        let digits = unit.ilog10() as usize;
-        let text = format!("{}.{:0digits$}", nanos / unit, nanos % unit);
-        text.trim_end_matches('0').trim_end_matches('.').to_owned()
-    };
-    let unit = SMALL.iter().find(|(unit, _)| nanos >= *unit);
-    if let Some((unit, name)) = unit.filter(|_| nanos < SECOND) {
-        return format!("{sign}{}{name}", in_unit(nanos, *unit));
-    }
-    let minutes = nanos / (60 * SECOND);
-    let seconds = in_unit(nanos % (60 * SECOND), SECOND);
-    match (minutes / 60, minutes % 60) {
-        (0, 0) => format!("{sign}{seconds}s"),
-        (0, minutes) => format!("{sign}{minutes}m{seconds}s"),
-        (hours, minutes) => format!("{sign}{hours}h{minutes}m{seconds}s"),
-    }
 }
 
 /// The time between two instants as `kubectl` shows ages: `45s`, `5m10s`, `3d4h`, `2y17d`.
@@ -81,24 +58,6 @@ mod tests {
         let time = parse_time("2026-11-22T19:27:26.123456789+01:00").expect("valid");
         assert_eq!(format_time(time), "2026-11-22T18:27:26Z");
         assert_eq!(format_micro_time(time), "2026-11-22T18:27:26.123456Z");
-    }
-
-    #[test]
-    fn durations_are_gos() {
-        for (nanos, expected) in [
-            (0, "0s"),
-            (7, "7ns"),
-            (1_500, "1.5µs"),
-            (250_000_000, "250ms"),
-            (15_012_000_000, "15.012s"),
-            (20_000_000_000, "20s"),
-            (60_000_000_000, "1m0s"),
-            (-3_725_500_000_000, "-1h2m5.5s"),
-        ] {
-            let duration = SignedDuration::from_nanos(nanos);
-            assert_eq!(format_duration(duration), expected);
-            assert_eq!(expected.parse().ok(), Some(duration));
-        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! No request costs much more than its size: every way to make one dear, through every way that a request can go.
 //!
-//! Memory is counted, not time: work that grows with the square of its input takes memory that does, too, but for loops that
+//! Memory is counted, not time: work that grows with the square of its input takes memory that does, too, except for loops that
 //! allocate nothing. Those are met by a generous clock.
 
 #[path = "cost/counting.rs"]
@@ -11,8 +11,8 @@ mod documents;
 use std::time::{Duration, Instant};
 
 use api_machinery::{
-    FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema, Status, TypeId,
-    Writer, apply, apply_defaults, apply_merge_patch, canonical_quantity, decode,
+    FieldManager, FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema,
+    Status, TypeId, apply, apply_defaults, apply_merge_patch, canonical_quantity, decode,
     dns_subdomain_errors, parse_json, strategic_merge, strict_decoding_message,
     update_managed_fields, validate_meta_create, validate_meta_update,
 };
@@ -59,8 +59,12 @@ fn stored(text: &str) -> Value {
     object
 }
 
-fn writer<'a>(object: &'a Value, manager: &'a str, reset: &'a FieldSet) -> Writer<'a, TypeId> {
-    Writer {
+fn writer<'a>(
+    object: &'a Value,
+    manager: &'a str,
+    reset: &'a FieldSet,
+) -> FieldManager<'a, TypeId> {
+    FieldManager {
         object_type: type_of(object),
         api_version: object["apiVersion"].as_str().unwrap_or_default(),
         manager,
@@ -77,10 +81,10 @@ fn answer(errors: &[api_machinery::FieldError]) {
 
 type Named<F> = (&'static str, F);
 type Make<T> = Named<fn(usize) -> T>;
-type Way = Named<fn(&Value, &str)>;
+type CodePath = Named<fn(&Value, &str)>;
 
-/// The ways of a request: what is stored, and the request's document.
-const WAYS: &[Way] = &[
+/// The overloads of a request: what is stored, and the request's document.
+const CODE_PATHS: &[CodePath] = &[
     ("create", |_, request| {
         let parsed = parse_json(request.as_bytes()).expect("JSON");
         let (schema, mut object) = (Schema::global(), parsed.value);
@@ -145,8 +149,8 @@ const WAYS: &[Way] = &[
 fn a_request_costs_as_much_as_it_is_long() {
     let mut dear = Vec::new();
     for (document, n, make) in DOCUMENTS {
-        for (way, go) in WAYS {
-            dear.extend(check(&format!("{way} with {document}"), *n, |n| {
+        for (code_path, go) in CODE_PATHS {
+            dear.extend(check(&format!("{code_path} with {document}"), *n, |n| {
                 let [live, request] = make(n);
                 let live = stored(&live);
                 (

@@ -1,4 +1,6 @@
-//! What `kubectl get` prints of a custom resource: the columns that its definition declares.
+//! What `kubectl get` prints of a custom resource: the columns that its CRD declares.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/tableconvertor`.
 
 use std::sync::LazyLock;
 
@@ -22,7 +24,7 @@ pub struct PrinterColumn {
     pub priority: i32,
 }
 
-/// The columns of a version: the object's name, then what the definition declares, or its age.
+/// The columns of a version: the object's name, then what the CRD declares, or its age.
 #[derive(Debug, Clone)]
 pub struct Columns {
     headings: Box<[PrinterColumn]>,
@@ -30,7 +32,7 @@ pub struct Columns {
     paths: Box<[JsonPath]>,
 }
 
-/// The published sentences about a field of every object's metadata.
+/// The published descriptions about a field of every object's metadata.
 fn metadata_description(field: &str) -> Box<str> {
     let known = field_description("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta", field);
     known.unwrap_or_default().into()

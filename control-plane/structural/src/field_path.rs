@@ -1,8 +1,10 @@
 //! Paths to fields as rules and selectable fields name them: `.spec.name`, `.spec.labels['a.b']`.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel/validation.go`.
 
 use crate::props::{Additional, Props};
 
-/// Follows a path from a schema. Answers how messages write it, and the schema there.
+/// Follows a path from a schema. Returns how messages write it, and the schema there.
 ///
 /// # Errors
 /// Upstream's words.
@@ -50,7 +52,7 @@ pub(crate) fn resolve<'v>(
     Ok((written, schema))
 }
 
-/// Dots and brackets, and what lies between them. Quotes keep theirs.
+/// Dots and brackets, and what is between them. Quotes keep theirs.
 fn tokens(path: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     let mut rest = path;

@@ -1,4 +1,4 @@
-//! How Go prints values, where upstream's answers contain that.
+//! How Go prints values, where upstream's responses contain that.
 
 use api_machinery::{go_json, go_value};
 use serde_json::Value;

@@ -1,6 +1,8 @@
 //! Paths into JSON as printer columns have them: the JSONPath of kubectl, without its templates.
 //!
 //! `.status.conditions[?(@.type=="Ready")].status`, `.spec.ports[*].port`, `.metadata.labels.example\.org/name`
+//!
+//! Upstream: `staging/src/k8s.io/client-go/util/jsonpath`.
 
 mod parse;
 
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_is_refused() {
+    fn what_is_no_path_is_rejected() {
         for path in [
             ".l[",
             ".l[x]",

@@ -1,7 +1,9 @@
-//! What OpenAPI documents say of custom resources. Sentences come from the stored definition: compiled schemas have none.
+//! What OpenAPI documents say of custom resources. Descriptions come from the stored CRD: compiled schemas have none.
 //!
 //! Paths are those of any kind. Version 2 says less than a schema does, because its readers (kubectl among them) would
 //! misunderstand more.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/openapi/builder`.
 
 use std::io::{self, Write};
 use std::sync::LazyLock;
@@ -11,9 +13,9 @@ use api_machinery::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::Definition;
+use crate::Crd;
 use crate::props::Props;
-use crate::rules::schema_is_structural;
+use crate::validation::schema_is_structural;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
@@ -25,45 +27,39 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 /// # Errors
 /// Those of the writer.
 pub fn write_openapi_v3(
-    definitions: &[(&Definition, &Value)],
+    definitions: &[(&Crd, &Value)],
     version: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let group = definitions
-        .first()
-        .map_or("", |(definition, _)| &*definition.group);
+    let group = definitions.first().map_or("", |(crd, _)| &*crd.group);
     let kinds: Vec<CustomKind<'_>> = definitions
         .iter()
-        .filter_map(|(definition, _)| kind(definition, version))
+        .filter_map(|(crd, _)| kind(crd, version))
         .collect();
     let schemas: Vec<(String, Value)> = definitions
         .iter()
-        .flat_map(|(definition, object)| schemas(definition, object, version, Dialect::V3))
+        .flat_map(|(crd, object)| schemas(crd, object, version, Dialect::V3))
         .collect();
     write_custom_openapi_v3(group, version, &kinds, &schemas, out)
 }
 
 /// What a definition adds to the v2 document: `paths` and `definitions`.
-pub fn openapi_v2(
-    definition: &Definition,
-    object: &Value,
-) -> (Map<String, Value>, Map<String, Value>) {
-    let served = || definition.versions.iter().filter(|version| version.served);
-    let kinds = served().filter_map(|version| kind(definition, &version.name));
+pub fn openapi_v2(crd: &Crd, object: &Value) -> (Map<String, Value>, Map<String, Value>) {
+    let served = || crd.versions.iter().filter(|version| version.served);
+    let kinds = served().filter_map(|version| kind(crd, &version.name));
     let paths = kinds.flat_map(|kind| kind.openapi_v2_paths().collect::<Vec<_>>());
-    let schemas =
-        served().flat_map(|version| schemas(definition, object, &version.name, Dialect::V2));
+    let schemas = served().flat_map(|version| schemas(crd, object, &version.name, Dialect::V2));
     (paths.collect(), schemas.collect())
 }
 
-fn kind<'d>(definition: &'d Definition, version: &str) -> Option<CustomKind<'d>> {
-    let version = definition.version(version)?;
+fn kind<'d>(crd: &'d Crd, version: &str) -> Option<CustomKind<'d>> {
+    let version = crd.version(version)?;
     Some(CustomKind {
-        group: &definition.group,
+        group: &crd.group,
         version: &version.name,
-        kind: &definition.names.kind,
-        plural: &definition.names.plural,
-        namespaced: definition.namespaced,
+        kind: &crd.names.kind,
+        plural: &crd.names.plural,
+        namespaced: crd.namespaced,
         has_status: version.has_status,
         has_scale: version.scale.is_some(),
     })
@@ -84,7 +80,7 @@ impl Dialect {
         }
     }
 
-    /// A reference with a sentence. In version 3 nothing may stand beside a reference.
+    /// A reference with a description. In version 3 nothing may stand beside a reference.
     fn refer(self, name: &str, description: &str) -> Value {
         let reference = json!({"$ref": self.pointer(name)});
         match self {
@@ -95,21 +91,16 @@ impl Dialect {
 }
 
 /// The schemas of a custom resource and its list in one version, by name.
-fn schemas(
-    definition: &Definition,
-    object: &Value,
-    version: &str,
-    dialect: Dialect,
-) -> Vec<(String, Value)> {
+fn schemas(crd: &Crd, object: &Value, version: &str, dialect: Dialect) -> Vec<(String, Value)> {
     let versions = object.list(&["spec", "versions"]);
     let Some(spec) = versions.iter().find(|one| one.text(&["name"]) == version) else {
         return Vec::new();
     };
-    let (group, names) = (&definition.group, &definition.names);
+    let (group, names) = (&crd.group, &crd.names);
     let name = custom_definition_name(group, version, &names.kind);
     let schema = spec.field(&["schema", "openAPIV3Schema"]).map(Props);
     let mut resource = resource(schema, dialect);
-    let mut list = list(definition, &name, dialect);
+    let mut list = list(crd, &name, dialect);
     let fields: Value = Props(spec)
         .list("selectableFields")
         .iter()
@@ -127,36 +118,36 @@ fn schemas(
     vec![(name, resource), (list_name, list)]
 }
 
-struct Sentences {
+struct Descriptions {
     api_version: String,
     kind: String,
     metadata: String,
 }
 
 /// What is said of the fields that every resource has.
-fn sentences() -> &'static Sentences {
-    static SENTENCES: LazyLock<Sentences> = LazyLock::new(|| {
+fn descriptions() -> &'static Descriptions {
+    static DESCRIPTIONS: LazyLock<Descriptions> = LazyLock::new(|| {
         let of = |field| field_description("io.k8s.api.apps.v1.ControllerRevision", field);
-        Sentences {
+        Descriptions {
             api_version: of("apiVersion").unwrap_or_default(),
             kind: of("kind").unwrap_or_default(),
             metadata: of("metadata").unwrap_or_default(),
         }
     });
-    &SENTENCES
+    &DESCRIPTIONS
 }
 
 fn add_resource_fields(schema: &mut Value, dialect: Dialect) {
-    let sentences = sentences();
+    let descriptions = descriptions();
     let text = |description: &str| json!({"description": description, "type": "string"});
     // What was stored before anybody looked at it may be anything.
     if !schema["properties"].is_object() {
         schema["properties"] = json!({});
     }
-    schema["properties"]["apiVersion"] = text(&sentences.api_version);
-    schema["properties"]["kind"] = text(&sentences.kind);
+    schema["properties"]["apiVersion"] = text(&descriptions.api_version);
+    schema["properties"]["kind"] = text(&descriptions.kind);
     let meta = format!("{META}ObjectMeta");
-    schema["properties"]["metadata"] = dialect.refer(&meta, &sentences.metadata);
+    schema["properties"]["metadata"] = dialect.refer(&meta, &descriptions.metadata);
 }
 
 fn resource(schema: Option<Props<'_>>, dialect: Dialect) -> Value {
@@ -175,8 +166,8 @@ fn resource(schema: Option<Props<'_>>, dialect: Dialect) -> Value {
     published
 }
 
-fn list(definition: &Definition, name: &str, dialect: Dialect) -> Value {
-    let (names, sentences) = (&definition.names, sentences());
+fn list(crd: &Crd, name: &str, dialect: Dialect) -> Value {
+    let (names, descriptions) = (&crd.names, descriptions());
     let conventions =
         "https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
     let text = |description: &str| json!({"description": description, "type": "string"});
@@ -186,13 +177,13 @@ fn list(definition: &Definition, name: &str, dialect: Dialect) -> Value {
         "type": "object",
         "required": ["items"],
         "properties": {
-            "apiVersion": text(&sentences.api_version),
+            "apiVersion": text(&descriptions.api_version),
             "items": {
                 "description": format!("List of {}. More info: {conventions}", names.plural),
                 "type": "array",
                 "items": {"$ref": dialect.pointer(name)},
             },
-            "kind": text(&sentences.kind),
+            "kind": text(&descriptions.kind),
             "metadata": dialect.refer(&format!("{META}ListMeta"), &metadata),
         },
     })
@@ -230,7 +221,7 @@ fn adapt(schema: &mut Value, dialect: Dialect) {
     }
 }
 
-/// Readers that do not know `x-kubernetes-int-or-string` are told the two types.
+/// Readers that do not know `x-kubernetes-int-or-string` are given the two types.
 fn state_either(map: &mut Map<String, Value>) {
     let either = json!([{"type": "integer"}, {"type": "string"}]);
     if map.get(INT_OR_STRING) != Some(&Value::Bool(true)) || map.get("anyOf") == Some(&either) {
@@ -300,8 +291,8 @@ mod tests {
             "names": {"plural": "widgets", "kind": "Widget", "listKind": "WidgetList"},
             "versions": [{"name": "v1", "schema": {"openAPIV3Schema": schema}}],
         }});
-        let definition = Definition::new(&object);
-        let mut found = schemas(&definition, &object, "v1", dialect);
+        let crd = Crd::new(&object);
+        let mut found = schemas(&crd, &object, "v1", dialect);
         let (names, _): (Vec<String>, Vec<Value>) = found.iter().cloned().unzip();
         assert_eq!(
             names,
@@ -358,9 +349,9 @@ mod tests {
             "versions": [{"name": "v1", "served": true, "subresources": {"status": {}, "scale": {}},
                 "schema": {"openAPIV3Schema": {"type": "object"}}}],
         }});
-        let definition = Definition::new(&object);
+        let crd = Crd::new(&object);
         let mut text = Vec::new();
-        write_openapi_v3(&[(&definition, &object)], "v1", &mut text).expect("memory does not fail");
+        write_openapi_v3(&[(&crd, &object)], "v1", &mut text).expect("memory does not fail");
         let document: Value = serde_json::from_slice(&text).expect("JSON");
         let widget = "/apis/example.org/v1/namespaces/{namespace}/widgets/{name}";
         for path in ["", "/status", "/scale"] {
@@ -377,7 +368,7 @@ mod tests {
                 "{name}"
             );
         }
-        let (paths, definitions) = openapi_v2(&definition, &object);
+        let (paths, definitions) = openapi_v2(&crd, &object);
         assert!(paths[widget]["get"]["responses"]["200"]["schema"].is_object());
         assert_eq!(definitions.len(), 2);
     }

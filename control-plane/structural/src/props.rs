@@ -1,4 +1,6 @@
-//! A schema as it stands in a definition (`JSONSchemaProps`), read field by field. What is malformed counts as unset.
+//! A schema as it stands in a CRD (`JSONSchemaProps`), read field by field. What is malformed counts as unset.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/types_jsonschema.go`.
 
 use serde_json::{Map, Value};
 

@@ -1,6 +1,8 @@
-//! What a conversion webhook is asked, and how its answer is read (`ConversionReview`).
+//! What a conversion webhook is asked, and how its response is read (`ConversionReview`).
 //!
 //! A webhook gets many objects at once. Of their metadata it may change labels and annotations alone.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/conversion/webhook_converter.go`.
 
 use api_machinery::{ObjectExt, ObjectMutExt, label_value_errors, qualified_name_errors};
 use serde_json::{Value, json};
@@ -17,19 +19,19 @@ pub struct ConversionReview<'o> {
     uid: String,
     objects: &'o [Value],
     /// The `apiVersion` that the objects shall have.
-    wanted: &'o str,
+    expected: &'o str,
 }
 
 impl<'o> ConversionReview<'o> {
-    /// `webhook` is `spec.conversion.webhook` of the definition.
-    pub fn new(webhook: &Value, uid: String, objects: &'o [Value], wanted: &'o str) -> Self {
+    /// `webhook` is `spec.conversion.webhook` of the CRD.
+    pub fn new(webhook: &Value, uid: String, objects: &'o [Value], expected: &'o str) -> Self {
         let mut versions = Props(webhook).texts("conversionReviewVersions");
         let version = versions.find(|version| matches!(*version, "v1" | "v1beta1"));
         Self {
             api_version: format!("{GROUP}/{}", version.unwrap_or("v1")),
             uid,
             objects,
-            wanted,
+            expected,
         }
     }
 
@@ -40,7 +42,7 @@ impl<'o> ConversionReview<'o> {
             "apiVersion": self.api_version,
             "request": {
                 "uid": self.uid,
-                "desiredAPIVersion": self.wanted,
+                "desiredAPIVersion": self.expected,
                 "objects": self.objects,
             },
         })
@@ -49,11 +51,11 @@ impl<'o> ConversionReview<'o> {
     /// The converted objects, in the order of those that were sent.
     ///
     /// # Errors
-    /// Upstream's words about an answer that is none, or about one of the objects.
-    pub fn read(&self, mut answer: Value) -> Result<Vec<Value>, String> {
-        self.check(&answer)
+    /// Upstream's message about a malformed response, or about one of the objects.
+    pub fn read(&self, mut reply: Value) -> Result<Vec<Value>, String> {
+        self.check(&reply)
             .map_err(|why| format!("{} failed: {why}", self.name()))?;
-        let found = answer.pointer_mut("/response/convertedObjects");
+        let found = reply.pointer_mut("/response/convertedObjects");
         let found = match found.map(Value::take) {
             Some(Value::Array(found)) => found,
             _ => Vec::new(),
@@ -81,15 +83,15 @@ impl<'o> ConversionReview<'o> {
         format!("conversion webhook for {version}, Kind={kind}")
     }
 
-    fn check(&self, answer: &Value) -> Result<(), String> {
-        let response = answer.field(&["response"]).ok_or("no response provided")?;
+    fn check(&self, reply: &Value) -> Result<(), String> {
+        let response = reply.field(&["response"]).ok_or("no response provided")?;
         // The older version was never held to the first two.
         if self.api_version.ends_with("/v1") {
-            let (version, kind) = (answer.api_version(), answer.kind());
+            let (version, kind) = (reply.api_version(), reply.kind());
             if (version, kind) != (&*self.api_version, "ConversionReview") {
-                let wanted = &self.api_version;
+                let expected = &self.api_version;
                 return Err(format!(
-                    "expected webhook response of {wanted}, Kind=ConversionReview, got {version}, Kind={kind}"
+                    "expected webhook response of {expected}, Kind=ConversionReview, got {version}, Kind={kind}"
                 ));
             }
             let uid = response.text(&["uid"]);
@@ -109,10 +111,10 @@ impl<'o> ConversionReview<'o> {
 
     fn accept(&self, mut object: Value, original: &Value) -> Result<Value, String> {
         let version = object.api_version();
-        if version != self.wanted {
-            let wanted = self.wanted;
+        if version != self.expected {
+            let expected = self.expected;
             return Err(format!(
-                "invalid groupVersion (expected {wanted}, received {version})"
+                "invalid groupVersion (expected {expected}, received {version})"
             ));
         }
         let same = [
@@ -173,7 +175,7 @@ mod tests {
         })
     }
 
-    fn answer(converted: Value) -> Value {
+    fn reply(converted: Value) -> Value {
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview",
             "response": {"uid": "r", "result": {"status": "Success"}, "convertedObjects": [converted]},
@@ -191,28 +193,28 @@ mod tests {
         converted["metadata"]["labels"] = json!({"new": "2"});
         converted["metadata"]["generation"] = 9.into();
         converted["spec"] = json!({"a": 1});
-        let read = review.read(answer(converted)).expect("an answer");
+        let read = review.read(reply(converted)).expect("a valid response");
         assert_eq!(read[0]["metadata"]["labels"], json!({"new": "2"}));
         assert_eq!(read[0]["metadata"]["generation"], 3);
         assert_eq!(read[0]["spec"], json!({"a": 1}));
     }
 
     #[test]
-    fn answers_that_are_none_are_told() {
+    fn malformed_responses_are_rejected() {
         let objects = [widget("v1")];
         let review = ConversionReview::new(&json!({}), "r".into(), &objects, "example.org/v2");
-        let refused = |answer: Value| review.read(answer).expect_err("no answer");
+        let rejected = |reply: Value| review.read(reply).expect_err("an invalid response");
         let head = "conversion webhook for example.org/v1, Kind=Widget ";
         let at_first = format!("{head}returned invalid converted object at index 0: ");
         let mut other = widget("v2");
         other["metadata"]["name"] = "b".into();
-        let mut failed = answer(Value::Null);
+        let mut failed = reply(Value::Null);
         failed["response"]["result"] = json!({"status": "Failed", "message": "no way"});
-        let mut foreign = answer(widget("v2"));
+        let mut foreign = reply(widget("v2"));
         foreign["response"]["uid"] = "x".into();
-        let mut empty = answer(Value::Null);
+        let mut empty = reply(Value::Null);
         empty["response"]["convertedObjects"] = json!([]);
-        for (answer, expect) in [
+        for (reply, expect) in [
             (json!({}), format!("{head}failed: no response provided")),
             (failed, format!("{head}failed: no way")),
             (
@@ -221,17 +223,17 @@ mod tests {
             ),
             (empty, format!("{head}returned 0 objects, expected 1")),
             (
-                answer(widget("v1")),
+                reply(widget("v1")),
                 format!(
                     "{at_first}invalid groupVersion (expected example.org/v2, received example.org/v1)"
                 ),
             ),
             (
-                answer(other),
+                reply(other),
                 format!("{at_first}must have the same name: a != b"),
             ),
         ] {
-            assert_eq!(refused(answer), expect);
+            assert_eq!(rejected(reply), expect);
         }
     }
 }

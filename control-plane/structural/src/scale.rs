@@ -1,4 +1,6 @@
 //! The `scale` subresource of a custom resource: where its numbers stand in the object.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/etcd.go`.
 
 use api_machinery::{
     FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, Status, go_quote, go_value,
@@ -163,13 +165,14 @@ impl Scale {
 }
 
 fn check_number(object: &Value, path: &str, errors: &mut FieldErrors) {
-    const MOST: i64 = i32::MAX as i64;
+    const MAX_REPLICAS: i64 = i32::MAX as i64;
     let (number, problem) = match number_at(object, path) {
         Err(problem) => (0, problem),
         Ok(Some(number @ ..0)) => (number, "should be a non-negative integer".to_owned()),
-        Ok(Some(number)) if number > MOST => {
-            (number, format!("should be less than or equal to {MOST}"))
-        }
+        Ok(Some(number)) if number > MAX_REPLICAS => (
+            number,
+            format!("should be less than or equal to {MAX_REPLICAS}"),
+        ),
         Ok(_) => return,
     };
     errors.push(FieldError::invalid(&FieldPath::root(path), number, problem));
@@ -221,15 +224,15 @@ mod tests {
     }
 
     #[test]
-    fn other_types_are_refused() {
+    fn other_types_are_rejected() {
         let mut errors = FieldErrors::new();
         let object = json!({"spec": {"replicas": -1}, "status": "x"});
         scale().check_spec(&object, &mut errors);
         scale().check_status(&object, &mut errors);
-        let said: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        let stated: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let accessor = "accessor error: x is of the type string, expected map[string]interface{}";
         assert_eq!(
-            said,
+            stated,
             [
                 ".spec.replicas: Invalid value: -1: should be a non-negative integer".to_owned(),
                 format!(".status.count: Invalid value: 0: .status.count {accessor}"),

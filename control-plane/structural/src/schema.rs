@@ -1,21 +1,23 @@
 //! A structural schema, compiled: small, shared where parts are equal, without descriptions.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
 mod check;
 mod compile;
 mod compiled;
 mod complete;
+mod cursor;
+mod default_size;
 mod defaults;
 mod embedded;
 mod evaluate;
 mod expression;
 mod failures;
 mod format;
-mod growth;
-mod later;
+mod lazy;
 mod lists;
 mod path;
 mod pattern;
-mod place;
 
 use std::sync::Arc;
 
@@ -27,24 +29,24 @@ use complete::Malformed;
 
 use compile::Compiler;
 pub(crate) use compiled::Node;
+pub use cursor::{Cursor, Merge};
 pub(crate) use defaults::UNKNOWN_FIELDS;
 pub(crate) use expression::{Rule, with_environment};
 pub(crate) use format::Format;
-pub(crate) use later::Schemas;
-pub(crate) use path::NOWHERE;
-pub use place::{Merge, Place};
+pub(crate) use lazy::Schemas;
+pub(crate) use path::EMPTY_PATH;
 
 /// The schema of one version. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Schema {
-    /// Those of the whole definition.
+    /// Those of the whole CRD.
     all: Arc<Schemas>,
-    /// The place of the version in `spec.versions`.
+    /// The index of the version in `spec.versions`.
     index: usize,
 }
 
 impl Schema {
-    /// That of a version of a definition.
+    /// That of a version of a CRD.
     pub(crate) fn later(all: Arc<Schemas>, index: usize) -> Schema {
         Schema { all, index }
     }
@@ -62,7 +64,7 @@ impl Schema {
         self.all.get(self.index)
     }
 
-    /// Of a document that is no definition's: what OpenAPI says of a kind, with everything in it that it refers to.
+    /// Of a document that is no CRD's: what OpenAPI says of a kind, with everything in it that it refers to.
     pub fn of_document(schema: &Value) -> Schema {
         Schema::new(Props(schema))
     }
@@ -73,7 +75,7 @@ impl Schema {
     }
 
     /// Brings an object from a client into its stored form: metadata is decoded, unknown fields and meaningless nulls go,
-    /// defaults come. Answers what went, for `fieldValidation`.
+    /// defaults come. Returns what went, for `fieldValidation`.
     ///
     /// # Errors
     /// Malformed metadata, of the object or of one that is embedded in it; defaults that make it larger than a request may be.
@@ -81,7 +83,7 @@ impl Schema {
         self.completed(object, false)
     }
 
-    /// The same for the result of a server-side apply. As upstream, it keeps its nulls, which validation then refuses.
+    /// The same for the result of a server-side apply. As upstream, it keeps its nulls, which validation then rejects.
     ///
     /// # Errors
     /// As [`Schema::complete`].
@@ -94,9 +96,9 @@ impl Schema {
         object: &mut Value,
         keep_nulls: bool,
     ) -> Result<Vec<StrictError>, DecodeError> {
-        let unknown = complete::fit(object, self.node(), Malformed::Refuse, keep_nulls)?;
-        if !growth::has_room(object, self.node()) {
-            return Err(DecodeError::Text(growth::too_large()));
+        let unknown = complete::fit(object, self.node(), Malformed::Reject, keep_nulls)?;
+        if !default_size::defaults_fit(object, self.node()) {
+            return Err(DecodeError::Text(default_size::too_large()));
         }
         complete::fill(object, self.node());
         Ok(unknown)
@@ -105,7 +107,7 @@ impl Schema {
     /// Takes out of an object that comes from another version what this one does not have. Defaults do not come: those of the
     /// version in which a client wrote the object are in it, and those of the version in which it is stored.
     pub fn fit(&self, object: &mut Value) {
-        // Nothing is refused, hence nothing fails.
+        // Nothing is rejected, hence nothing fails.
         let _ = complete::fit(object, self.node(), Malformed::Drop, false);
     }
 
@@ -120,24 +122,17 @@ impl Schema {
 
     /// Fills in defaults alone; none if they would make the object larger than a request may be.
     pub fn fill(&self, object: &mut Value) {
-        if growth::has_room(object, self.node()) {
+        if default_size::defaults_fit(object, self.node()) {
             complete::fill(object, self.node());
         }
     }
 
-    /// Whether an object can lack anything that the schema fills in. Where it cannot, objects that were stored under this
-    /// schema need no [`Schema::restore`]. Where it can, a new object needs it even before it is stored: `status`, which
-    /// clients cannot give it, may have a default.
-    pub fn adds_defaults(&self) -> bool {
-        self.node().marks.defaults
-    }
-
     /// The whole object, for server-side apply.
-    pub fn root(&self) -> Place<'_> {
-        Place::root(self.node())
+    pub fn root(&self) -> Cursor<'_> {
+        Cursor::root(self.node())
     }
 
-    /// Whether a value of the field `prefix` (empty for the object itself) fulfils the schema there.
+    /// Whether a value of the field `prefix` (empty for the object itself) satisfies the schema there.
     pub(crate) fn check(&self, value: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
         check::check(self.node(), value, old, "", errors);
     }
@@ -163,7 +158,7 @@ impl Schema {
         lists::check_unique(object, self.node(), &path::OBJECT, errors);
     }
 
-    /// Whether the defaults of the schema fulfil it; `schema` is what this was compiled from.
+    /// Whether the defaults of the schema satisfy it; `schema` is what this was compiled from.
     pub(crate) fn check_defaults(
         &self,
         schema: Props<'_>,
@@ -175,10 +170,10 @@ impl Schema {
     }
 
     pub(crate) fn has_rules(&self) -> bool {
-        self.node().marks.rules
+        self.node().flags.rules
     }
 
-    /// Evaluates `x-kubernetes-validations`; answers sentences about rules that were broken before.
+    /// Evaluates `x-kubernetes-validations`; returns messages about rules that were broken before.
     pub(crate) fn evaluate(
         &self,
         object: &Value,

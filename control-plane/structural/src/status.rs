@@ -1,15 +1,17 @@
-//! What becomes of a definition: whether its names are free, and its conditions.
+//! What becomes of a CRD: whether its names are free, and its conditions.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/status/naming_controller.go`.
 
 use api_machinery::{ObjectExt, ObjectMutExt, Timestamp, aggregate_message, format_time, go_quote};
 use serde_json::{Value, json};
 
 use crate::Names;
-use crate::definition::has_condition;
-use crate::rules::{
+use crate::crd::has_condition;
+use crate::validation::{
     approval_condition, conversion_is_sound, storage_versions, structural_violations,
 };
 
-/// Keeps a deleted definition until its objects are gone.
+/// Keeps a deleted CRD until its objects are gone.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// A condition: type, status, reason, message.
@@ -43,8 +45,8 @@ fn set_condition(status: &mut Value, condition: Condition<'_>, now: Timestamp) {
     status.set(&["conditions"], conditions);
 }
 
-/// The status that a stored definition should have, or `None` where it has it. `taken` are the accepted names of all other
-/// definitions of its group; when names become free, others of the group are worth asking again.
+/// The status that a stored CRD should have, or `None` where it has it. `taken` are the accepted names of all other
+/// CRDs of its group; when names become free, others of the group are worth asking again.
 pub fn next_status<'a>(
     object: &Value,
     taken: impl IntoIterator<Item = &'a Names>,
@@ -107,13 +109,13 @@ pub fn next_status<'a>(
     (status != before).then_some(status)
 }
 
-/// A name: its field, the reason if it is taken, the one that is asked for and the one that the definition has.
+/// A name: its field, the reason if it is taken, the one that is asked for and the one that the CRD has.
 type Name<'n> = (&'n str, &'static str, &'n str, &'n str);
 
 /// Why a name was not accepted: reason and message.
 type Conflict = (&'static str, String);
 
-/// Takes over the names that are free into `next`; answers why others are not.
+/// Takes over the names that are free into `next`; returns why others are not.
 fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conflict> {
     let resources = |name: &str| {
         let short = |names: &Names| names.short_names.iter().any(|short| &**short == name);
@@ -125,40 +127,40 @@ fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conf
         taken.iter().any(known)
     };
     let in_use = |name: &str| format!("{} is already in use", go_quote(name));
-    let wanted = Names::wanted(object);
+    let requested = Names::requested(object);
     let accepted = Names::new(object.field(&["status", "acceptedNames"]));
     let mut conflict = None;
-    let mut take = |(field, reason, wanted, accepted): Name<'_>, is_taken: bool| {
-        if wanted != accepted && is_taken {
-            conflict = Some((reason, in_use(wanted)));
-        } else if !wanted.is_empty() {
-            next[field] = wanted.into();
+    let mut take = |(field, reason, requested, accepted): Name<'_>, is_taken: bool| {
+        if requested != accepted && is_taken {
+            conflict = Some((reason, in_use(requested)));
+        } else if !requested.is_empty() {
+            next[field] = requested.into();
         }
     };
     let plural = (
         "plural",
         "PluralConflict",
-        &*wanted.plural,
+        &*requested.plural,
         &*accepted.plural,
     );
-    take(plural, resources(&wanted.plural));
+    take(plural, resources(&requested.plural));
     let singular = (
         "singular",
         "SingularConflict",
-        &*wanted.singular,
+        &*requested.singular,
         &*accepted.singular,
     );
-    take(singular, resources(&wanted.singular));
-    let kind = ("kind", "KindConflict", &*wanted.kind, &*accepted.kind);
-    take(kind, kinds(&wanted.kind));
+    take(singular, resources(&requested.singular));
+    let kind = ("kind", "KindConflict", &*requested.kind, &*accepted.kind);
+    take(kind, kinds(&requested.kind));
     let list_kind = (
         "listKind",
         "ListKindConflict",
-        &*wanted.list_kind,
+        &*requested.list_kind,
         &*accepted.list_kind,
     );
-    take(list_kind, kinds(&wanted.list_kind));
-    let new = wanted.short_names.iter();
+    take(list_kind, kinds(&requested.list_kind));
+    let new = requested.short_names.iter();
     let new = new.filter(|name| !accepted.short_names.contains(name));
     let theirs: Vec<String> = new
         .filter(|name| resources(name))
@@ -172,12 +174,12 @@ fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conf
         [one] => one.clone(),
         several => format!("[{}]", several.join(", ")),
     };
-    // Of several conflicts, upstream tells that of the kinds.
+    // Of several conflicts, upstream reports that of the kinds.
     let of_kinds = conflict.filter(|(reason, _)| reason.contains("Kind"));
     of_kinds.or(Some(("ShortNamesConflict", message)))
 }
 
-/// Decides about the names of a definition.
+/// Decides about the names of a CRD.
 fn accept_names(object: &Value, taken: &[&Names], status: &mut Value, now: Timestamp) {
     let accepted = object.field(&["status", "acceptedNames"]).cloned();
     let mut next = accepted.unwrap_or_else(|| json!({}));
@@ -212,7 +214,7 @@ fn copy_names(object: &Value, field: &str, accepted: &mut Value) {
     }
 }
 
-/// Marks a definition whose deletion begins: the finalizer and the condition `Terminating`.
+/// Marks a CRD whose deletion begins: the finalizer and the condition `Terminating`.
 pub fn begin_termination(object: &mut Value, now: Timestamp) {
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
     let message =
@@ -231,7 +233,7 @@ pub fn begin_termination(object: &mut Value, now: Timestamp) {
 mod tests {
     use super::*;
 
-    fn definition(names: Value) -> Value {
+    fn crd(names: Value) -> Value {
         json!({
             "metadata": {"name": "widgets.example.org"},
             "spec": {"group": "example.org", "names": names, "versions": [
@@ -261,7 +263,7 @@ mod tests {
     #[test]
     fn free_names_are_accepted_at_once() {
         let names = json!({"plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetList"});
-        let mut object = definition(names.clone());
+        let mut object = crd(names.clone());
         let status = next_status(&object, [], NOW).expect("it has none");
         assert_eq!(status["acceptedNames"], names);
         assert_eq!(
@@ -276,12 +278,12 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_are_refused() {
+    fn names_of_others_are_rejected() {
         let taken = Names::new(Some(
             &json!({"plural": "gadgets", "shortNames": ["w"], "kind": "Widget"}),
         ));
         let names = json!({"plural": "widgets", "singular": "widget", "kind": "Widget", "shortNames": ["w"]});
-        let status = next_status(&definition(names), [&taken], NOW).expect("it has none");
+        let status = next_status(&crd(names), [&taken], NOW).expect("it has none");
         assert_eq!(
             status["acceptedNames"],
             json!({"plural": "widgets", "singular": "widget", "listKind": "WidgetList"})
@@ -296,8 +298,8 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_server_took_is_told() {
-        let mut object = definition(json!({"plural": "widgets", "kind": "Widget"}));
+    fn what_an_older_server_took_is_reported() {
+        let mut object = crd(json!({"plural": "widgets", "kind": "Widget"}));
         object["spec"]["versions"][0]["schema"] = json!({"openAPIV3Schema": {"properties": {}}});
         let status = next_status(&object, [], NOW).expect("it has none");
         let last = conditions(&status).pop();
@@ -309,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_keeps_the_definition() {
-        let mut object = definition(json!({}));
+    fn a_deletion_keeps_the_crd() {
+        let mut object = crd(json!({}));
         begin_termination(&mut object, NOW);
         begin_termination(&mut object, NOW);
         assert_eq!(object["metadata"]["finalizers"], json!([CLEANUP_FINALIZER]));

@@ -1,4 +1,6 @@
 //! One version of a custom resource, and the rules for its objects.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/strategy.go`.
 
 use api_machinery::{
     FieldError, FieldErrorType, FieldErrors, FieldPath, ObjectExt, SelectableField, go_quote,
@@ -6,7 +8,7 @@ use api_machinery::{
 };
 use serde_json::Value;
 
-use crate::schema::NOWHERE;
+use crate::schema::EMPTY_PATH;
 use crate::{Columns, Scale, Schema};
 
 /// One version of a custom resource.
@@ -32,7 +34,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// All that is wrong with a new object, but for its metadata, whose errors stand in `errors` already. Also checks
+    /// All that is wrong with a new object, except for its metadata, whose errors stand in `errors` already. Also checks
     /// `apiVersion` and `kind`.
     pub fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         if self.check_type(object, errors) {
@@ -48,7 +50,7 @@ impl Version {
     }
 
     /// The same for an update: what was invalid before and has not changed is let through (KEP-4008). Rules that were broken
-    /// before come back as sentences for the user's `Warning` headers.
+    /// before come back as messages for the user's `Warning` headers.
     pub fn validate_update(
         &self,
         object: &Value,
@@ -86,7 +88,7 @@ impl Version {
         self.check_rules(object, Some(old), errors)
     }
 
-    /// Sentences for the user's `Warning` headers about a new or changed object.
+    /// Messages for the user's `Warning` headers about a new or changed object.
     pub fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         let known: Vec<&str> = old.map_or_else(Vec::new, |old| old.finalizers().collect());
         let mut added: Vec<&str> = object
@@ -140,7 +142,7 @@ impl Version {
         if errors.iter().any(blocks_rules) {
             let detail = "some validation rules were not checked because the object was invalid; correct the existing errors to \
                           complete validation";
-            let path = FieldPath::root(NOWHERE);
+            let path = FieldPath::root(EMPTY_PATH);
             errors.push(FieldError::invalid(&path, Value::Null, detail));
             return Vec::new();
         }

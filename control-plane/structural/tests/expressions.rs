@@ -2,9 +2,9 @@
 
 use api_machinery::FieldErrors;
 use serde_json::{Value, json};
-use structural::{Definition, default_definition, prepare_definition_create, validate_definition};
+use structural::{Crd, default_crd, prepare_crd_create, validate_crd};
 
-fn definition(properties: &Value) -> Value {
+fn crd(properties: &Value) -> Value {
     let spec = json!({"type": "object", "properties": properties});
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
     let mut object = json!({
@@ -16,8 +16,8 @@ fn definition(properties: &Value) -> Value {
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
         },
     });
-    default_definition(&mut object);
-    prepare_definition_create(&mut object);
+    default_crd(&mut object);
+    prepare_crd_create(&mut object);
     object
 }
 
@@ -69,13 +69,13 @@ fn properties() -> Value {
 }
 
 #[test]
-fn broken_rules_are_told() {
-    let definition = definition(&properties());
+fn broken_rules_are_reported() {
+    let crd = crd(&properties());
     let mut errors = FieldErrors::new();
-    validate_definition(&definition, &mut errors);
+    validate_crd(&crd, &mut errors);
     assert_eq!(words(&errors), Vec::<String>::new());
-    let definition = Definition::new(&definition);
-    let version = definition.version("v1").expect("v1");
+    let crd = Crd::new(&crd);
+    let version = crd.version("v1").expect("v1");
     let cases = [
         (json!({"msg": "ok", "frozen": "x", "opt": "first"}), ""),
         (
@@ -129,8 +129,8 @@ fn broken_rules_are_told() {
 
 #[test]
 fn rules_may_compare_with_what_was_before() {
-    let definition = Definition::new(&definition(&properties()));
-    let version = definition.version("v1").expect("v1");
+    let crd = Crd::new(&crd(&properties()));
+    let version = crd.version("v1").expect("v1");
     let items = |first: &str, second: &str| json!({"list": [{"k": first, "v": first}, {"k": second, "v": "y"}]});
     let mut changed = items("b", "a");
     changed["list"][1]["v"] = "z".into();
@@ -148,7 +148,7 @@ fn rules_may_compare_with_what_was_before() {
             r#"spec.opt: Invalid value: "x": first, then frozen"#,
             "",
         ),
-        // Items are told apart by their keys, not by their places.
+        // Items are distinguished by their keys, not by their indices.
         (
             items("a", "b"),
             changed,
@@ -172,20 +172,20 @@ fn rules_may_compare_with_what_was_before() {
 }
 
 #[test]
-fn wrong_rules_are_refused_with_their_definition() {
+fn a_crd_with_invalid_rules_is_rejected() {
     let errors = |rule: Value, schema: Value| {
         let mut field = schema;
         field["x-kubernetes-validations"] = json!([rule]);
         let mut errors = FieldErrors::new();
-        validate_definition(&definition(&json!({"a": field})), &mut errors);
+        validate_crd(&crd(&json!({"a": field})), &mut errors);
         words(&errors).join("\n")
     };
-    let place = "spec.validation.openAPIV3Schema.properties[spec].properties[a].x-kubernetes-validations[0]";
+    let location = "spec.validation.openAPIV3Schema.properties[spec].properties[a].x-kubernetes-validations[0]";
     let text = || json!({"type": "string"});
     let unknown = errors(json!({"rule": "nothing"}), text());
     assert!(
         unknown.starts_with(&format!(
-            "{place}.rule: Invalid value: {{\"Rule\":\"nothing\""
+            "{location}.rule: Invalid value: {{\"Rule\":\"nothing\""
         )),
         "{unknown}"
     );
@@ -196,7 +196,7 @@ fn wrong_rules_are_refused_with_their_definition() {
             text()
         ),
         format!(
-            "{place}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
+            "{location}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
         )
     );
     let lists = json!({"type": "array", "items": {"type": "string"}});

@@ -2,10 +2,10 @@
 
 use api_machinery::{FieldErrors, strict_decoding_message};
 use serde_json::{Value, json};
-use structural::Definition;
+use structural::Crd;
 
 /// A kind whose `spec` has these properties; those of `v2` are its own.
-fn definition(properties: &Value) -> Definition {
+fn crd(properties: &Value) -> Crd {
     let schema = |properties: Value| {
         let spec = json!({"type": "object", "properties": properties});
         json!({"openAPIV3Schema": {"type": "object", "properties": {
@@ -14,7 +14,7 @@ fn definition(properties: &Value) -> Definition {
         }}})
     };
     let second = json!({"a": {"type": "string"}, "c": {"type": "string", "default": "only v2"}});
-    Definition::new(&json!({
+    Crd::new(&json!({
         "metadata": {"name": "widgets.example.org", "uid": "u", "generation": 1},
         "spec": {
             "group": "example.org",
@@ -35,7 +35,7 @@ fn object(spec: &Value) -> Value {
 #[test]
 fn unknown_fields_go_and_defaults_come() {
     let known = json!({"type": "object", "properties": {"k": {"type": "integer", "default": 6}}});
-    let definition = definition(&json!({
+    let crd = crd(&json!({
         "a": {"type": "string", "default": "x"},
         "p": {"type": "string", "nullable": true},
         "n": {"type": "number"},
@@ -46,7 +46,7 @@ fn unknown_fields_go_and_defaults_come() {
     }));
     let pod =
         |metadata: Value| json!({"pod": {"apiVersion": "v1", "kind": "Pod", "metadata": metadata}});
-    let version = definition.version("v1").expect("v1");
+    let version = crd.version("v1").expect("v1");
     let cases = [
         (json!({}), json!({"a": "x"}), ""),
         (
@@ -84,32 +84,31 @@ fn unknown_fields_go_and_defaults_come() {
         let mut object = object(&given);
         let found = version.schema.complete(&mut object).expect("well-formed");
         assert_eq!(object["spec"], expected, "{given}");
-        let told = match &found[..] {
+        let reported = match &found[..] {
             [] => String::new(),
             found => strict_decoding_message(found),
         };
         assert_eq!(
-            told.trim_start_matches("strict decoding error: "),
+            reported.trim_start_matches("strict decoding error: "),
             unknown,
             "{given}"
         );
     }
-    let refused = version
+    let rejected = version
         .schema
         .complete(&mut object(&pod(json!({"name": "x", "labels": {"a": 1}}))));
     assert_eq!(
-        refused.expect_err("a label that is no text").to_string(),
+        rejected.expect_err("a label that is no text").to_string(),
         r#"spec.pod.metadata: Invalid value: {"labels":{"a":1},"name":"x"}: json: cannot unmarshal number into Go struct field ObjectMeta.labels of type string"#
     );
 }
 
 #[test]
 fn another_version_gives_no_defaults() {
-    let definition =
-        definition(&json!({"a": {"type": "string"}, "b": {"type": "string", "default": "x"}}));
+    let crd = crd(&json!({"a": {"type": "string"}, "b": {"type": "string", "default": "x"}}));
     let (first, second) = (
-        definition.version("v1").expect("v1"),
-        definition.version("v2").expect("v2"),
+        crd.version("v1").expect("v1"),
+        crd.version("v2").expect("v2"),
     );
     let mut written = object(&json!({"a": "y", "b": "z"}));
     second.schema.fit(&mut written);
@@ -203,7 +202,7 @@ fn wrong_others() -> Cases {
 #[test]
 fn wrong_values_are_named() {
     let keyed = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}, "v": {"type": "string"}}});
-    let definition = definition(&json!({
+    let crd = crd(&json!({
         "set": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"},
         "map": {"type": "array", "items": keyed, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]},
         "len": {"type": "string", "minLength": 2, "maxLength": 3},
@@ -217,7 +216,7 @@ fn wrong_values_are_named() {
         "one": {"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": "string"}},
                 "oneOf": [{"required": ["a"]}, {"required": ["b"]}]},
     }));
-    let version = definition.version("v1").expect("v1");
+    let version = crd.version("v1").expect("v1");
     let cases = wrong_texts_and_lists().into_iter().chain(wrong_others());
     for (spec, expected) in cases {
         let spec = &spec;

@@ -4,8 +4,7 @@ use api_machinery::{FieldErrors, StrictError, Timestamp};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 use structural::{
-    Definition, default_definition, next_status, openapi_v2, validate_definition,
-    validate_definition_update, write_openapi_v3,
+    Crd, default_crd, next_status, openapi_v2, validate_crd, validate_crd_update, write_openapi_v3,
 };
 
 const NAMES: [&str; 6] = ["a", "b", "c", "kind", "metadata", "apiVersion"];
@@ -68,7 +67,7 @@ fn schemas() -> impl Strategy<Value = Value> {
     })
 }
 
-fn definition(schema: Value) -> Value {
+fn crd(schema: Value) -> Value {
     let mut object = json!({
         "metadata": {"name": "widgets.example.org"},
         "spec": {
@@ -79,7 +78,7 @@ fn definition(schema: Value) -> Value {
         },
         "status": {"storedVersions": ["v1"]},
     });
-    default_definition(&mut object);
+    default_crd(&mut object);
     object
 }
 
@@ -92,13 +91,13 @@ proptest! {
 
     #[test]
     fn completing_again_changes_nothing(schema in schemas(), spec in values()) {
-        let object = definition(json!({"type": "object", "properties": {"spec": schema}}));
+        let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
         let mut errors = FieldErrors::new();
-        validate_definition(&object, &mut errors);
+        validate_crd(&object, &mut errors);
         prop_assert_eq!(errors.iter().map(ToString::to_string).collect::<Vec<_>>(), Vec::<String>::new());
 
-        let definition = Definition::new(&object);
-        let version = definition.storage_version().expect("v1");
+        let crd = Crd::new(&object);
+        let version = crd.storage_version().expect("v1");
         let mut once = resource(spec);
         version.schema.complete(&mut once).expect("nothing is embedded");
         let mut twice = once.clone();
@@ -119,9 +118,9 @@ proptest! {
 
     #[test]
     fn an_empty_object_gets_valid_defaults(schema in schemas()) {
-        let object = definition(json!({"type": "object", "properties": {"spec": schema}}));
-        let definition = Definition::new(&object);
-        let version = definition.storage_version().expect("v1");
+        let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
+        let crd = Crd::new(&object);
+        let version = crd.storage_version().expect("v1");
         let mut whole = json!({"apiVersion": "example.org/v1", "kind": "Widget", "metadata": {"name": "one"}});
         version.schema.complete(&mut whole).expect("nothing is embedded");
         let mut errors = FieldErrors::new();
@@ -131,14 +130,14 @@ proptest! {
 
     #[test]
     fn nothing_panics_whatever_is_stored(schema in keywords(), spec in values()) {
-        let object = definition(schema);
-        validate_definition(&object, &mut FieldErrors::new());
-        validate_definition_update(&object, &object, &mut FieldErrors::new());
+        let object = crd(schema);
+        validate_crd(&object, &mut FieldErrors::new());
+        validate_crd_update(&object, &object, &mut FieldErrors::new());
         next_status(&object, [], Timestamp::UNIX_EPOCH);
-        let definition = Definition::new(&object);
-        openapi_v2(&definition, &object);
-        write_openapi_v3(&[(&definition, &object)], "v1", &mut Vec::new()).expect("memory does not fail");
-        let version = definition.storage_version().expect("v1");
+        let crd = Crd::new(&object);
+        openapi_v2(&crd, &object);
+        write_openapi_v3(&[(&crd, &object)], "v1", &mut Vec::new()).expect("memory does not fail");
+        let version = crd.storage_version().expect("v1");
         let mut object = resource(spec);
         let old = object.clone();
         let _ = version.schema.complete(&mut object);

@@ -84,7 +84,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    /// Tells elements that are of another type than the first; for lists only the first of them.
+    /// Reports elements that are of another type than the first; for lists only the first of them.
     fn check_same(&mut self, elements: Vec<(Id, bool)>, once: bool) {
         let mut first: Option<Type<'s>> = None;
         for (id, optional) in elements {
@@ -135,8 +135,8 @@ impl<'s> Checker<'_, 's, '_, '_> {
                 .iter()
                 .map(|item| &self.types[item.value.id as usize])
                 .collect();
-            if let Err((place, message)) = check_format(template, &types) {
-                let about = place.map_or(id, |index| items[index].value.id);
+            if let Err((position, message)) = check_format(template, &types) {
+                let about = position.map_or(id, |index| items[index].value.id);
                 self.report(about, message);
             }
         }

@@ -43,8 +43,8 @@ impl<'s> Unifier<'s> {
     }
 
     /// Whether a value of one type can stand where the other is wanted. Settles parameters on both sides.
-    pub(super) fn fits(&mut self, wanted: &Type<'s>, given: &Type<'s>) -> bool {
-        self.all_fit([(wanted, given)])
+    pub(super) fn fits(&mut self, expected: &Type<'s>, given: &Type<'s>) -> bool {
+        self.all_fit([(expected, given)])
     }
 
     pub(super) fn all_fit<'t>(
@@ -101,7 +101,7 @@ impl<'s> Unifier<'s> {
         }
     }
 
-    /// Lets a parameter stand for a type. Tells whether that is possible, and whether the parameter stood for something.
+    /// Lets a parameter stand for a type. Says whether that is possible, and whether the parameter stood for something.
     fn settle(&mut self, to: &Type<'s>, parameter: u32) -> (bool, bool) {
         if matches!(to, Type::Parameter(other) if *other == parameter) {
             return (true, true);

@@ -1,16 +1,16 @@
 //! What calls can cost, by the rule that the function's row names, and how large their results can be.
 
 use super::range::UNKNOWN;
-use super::{Elements, Estimator, Known, ONE, Range, Step};
+use super::{Elements, Estimator, NodeEstimate, ONE, Range, Step};
+use crate::cost::{CostRule, NEW_LIST, PATTERN, READ};
 use crate::functions::{Function, Overload};
-use crate::price::{NEW_LIST, PATTERN, Price, READ};
 use crate::types::{LibraryType, Type};
 
 pub(super) struct Call<'a, 'c, 's> {
     pub(super) function: &'static Function,
     pub(super) overload: &'static Overload,
-    pub(super) target: Option<&'a Known>,
-    pub(super) arguments: &'a [Known],
+    pub(super) target: Option<&'a NodeEstimate>,
+    pub(super) arguments: &'a [NodeEstimate],
     /// What the checker found for the target and the arguments; an overload's own types are narrower for `dyn`.
     pub(super) types: &'a [&'c Type<'s>],
     pub(super) estimator: &'a Estimator<'c, 's>,
@@ -25,7 +25,9 @@ impl Call<'_, '_, '_> {
     /// The size of an argument; the first is what the function is called on, if it is.
     fn size(&self, index: usize) -> Range {
         let mut parts = self.target.into_iter().chain(self.arguments);
-        parts.nth(index).map_or(UNKNOWN, Known::size_or_unknown)
+        parts
+            .nth(index)
+            .map_or(UNKNOWN, NodeEstimate::size_or_unknown)
     }
 
     fn first_type(&self) -> &Type<'static> {
@@ -35,35 +37,35 @@ impl Call<'_, '_, '_> {
     /// The cost of the call itself, without its arguments.
     pub(super) fn estimate(&self) -> Estimate {
         let read = |index: usize| self.size(index).scaled(READ);
-        match self.function.price {
-            Price::Fixed(cost) => (Range::fixed(cost), None),
-            Price::Add => self.add(),
-            Price::Compare => (self.compare(), None),
-            Price::In if matches!(self.overload.arguments[1], Type::List(_)) => {
+        match self.function.cost_rule {
+            CostRule::Fixed(cost) => (Range::fixed(cost), None),
+            CostRule::Add => self.add(),
+            CostRule::Compare => (self.compare(), None),
+            CostRule::In if matches!(self.overload.arguments[1], Type::List(_)) => {
                 (self.size(1), None)
             }
-            Price::In => (ONE, None),
-            Price::ToBytes | Price::ToString => self.convert(),
-            Price::ReadArgument => (read(1), None),
-            Price::Contains => (read(0) * read(1), None),
-            Price::Match if !self.overload.is_member => (ONE, None),
-            Price::Match => self.matched(),
-            Price::Format => (read(0), None),
-            Price::Quote => self.quote(),
-            Price::ReadFirst => {
+            CostRule::In => (ONE, None),
+            CostRule::ToBytes | CostRule::ToString => self.convert(),
+            CostRule::ReadArgument => (read(1), None),
+            CostRule::Contains => (read(0) * read(1), None),
+            CostRule::Match if !self.overload.is_member => (ONE, None),
+            CostRule::Match => self.matched(),
+            CostRule::Format => (read(0), None),
+            CostRule::Quote => self.quote(),
+            CostRule::ReadFirst => {
                 let keeps = matches!(
                     self.overload.result,
                     Type::String | Type::Library(LibraryType::Url)
                 );
                 (read(0), keeps.then(|| self.size(0)))
             }
-            Price::ReadTwice => (self.size(0).scaled(2.0 * READ), None),
-            Price::Rewrite => (read(0), Some(self.size(0))),
-            Price::Replace => (self.size(0).scaled(2.0 * READ), Some(self.replaced())),
-            Price::Split => self.split(),
-            Price::Join => self.join(),
-            Price::Elements => (self.elements(), None),
-            Price::Selector => {
+            CostRule::ReadTwice => (self.size(0).scaled(2.0 * READ), None),
+            CostRule::Rewrite => (read(0), Some(self.size(0))),
+            CostRule::Replace => (self.size(0).scaled(2.0 * READ), Some(self.replaced())),
+            CostRule::Split => self.split(),
+            CostRule::Join => self.join(),
+            CostRule::Elements => (self.elements(), None),
+            CostRule::Selector => {
                 let size = self.size(1);
                 let requirements = size.scaled(0.5).scaled(50.0);
                 (
@@ -71,12 +73,12 @@ impl Call<'_, '_, '_> {
                     None,
                 )
             }
-            Price::Address if self.overload.is_member => (ONE, None),
-            Price::Address => (read(0), None),
-            Price::HoldsAddress | Price::HoldsNetwork => (self.holds(), None),
-            Price::Validate => (read(1).scaled(128.0 * PATTERN), None),
-            Price::NewList | Price::Flatten | Price::Pairs => self.list(),
-            Price::Sets(factor) => (
+            CostRule::Address if self.overload.is_member => (ONE, None),
+            CostRule::Address => (read(0), None),
+            CostRule::HoldsAddress | CostRule::HoldsNetwork => (self.holds(), None),
+            CostRule::Validate => (read(1).scaled(128.0 * PATTERN), None),
+            CostRule::NewList | CostRule::Flatten | CostRule::Pairs => self.list(),
+            CostRule::Sets(factor) => (
                 (self.size(0) * self.size(1)).scaled(factor as f64) + ONE,
                 None,
             ),
@@ -86,12 +88,12 @@ impl Call<'_, '_, '_> {
     /// Between texts and bytes, the sizes are known: a character has one to four bytes.
     fn convert(&self) -> Estimate {
         let size = self.size(0);
-        let converted = match (self.function.price, self.first_type()) {
-            (Price::ToBytes, Type::String) => Range {
+        let converted = match (self.function.cost_rule, self.first_type()) {
+            (CostRule::ToBytes, Type::String) => Range {
                 min: size.min,
                 max: size.max.saturating_mul(4),
             },
-            (Price::ToString, Type::Bytes) => Range {
+            (CostRule::ToString, Type::Bytes) => Range {
                 min: size.min / 4,
                 max: size.max,
             },
@@ -231,7 +233,7 @@ impl Call<'_, '_, '_> {
         // Addresses have four or sixteen bytes.
         let bytes = Range { min: 4, max: 16 };
         let mut cost = (bytes + bytes).scaled(READ);
-        if let Price::HoldsNetwork = self.function.price {
+        if let CostRule::HoldsNetwork = self.function.cost_rule {
             cost = cost + bytes.scaled(READ) + ONE;
         }
         match self.overload.arguments.last() {
@@ -247,7 +249,7 @@ impl Call<'_, '_, '_> {
             _ => false,
         };
         let number = |index: usize| Some(self.arguments.get(index)?.number?.max(0).unsigned_abs());
-        let (factor, made) = match self.function.name {
+        let (factor, owned) = match self.function.name {
             "slice" => {
                 let end = number(1).unwrap_or(size.max);
                 (1.0, Range::fixed(end.wrapping_sub(number(0).unwrap_or(0))))
@@ -259,25 +261,33 @@ impl Call<'_, '_, '_> {
             "sort" | "distinct" => (2.0, size * size),
             _ => (1.0, size),
         };
-        (made.scaled(factor) + Range::fixed(1 + NEW_LIST), Some(made))
+        (
+            owned.scaled(factor) + Range::fixed(1 + NEW_LIST),
+            Some(owned),
+        )
     }
 }
 
 /// `condition ? a : b`.
-pub(super) fn conditional(arguments: &[Known]) -> Known {
+pub(super) fn conditional(arguments: &[NodeEstimate]) -> NodeEstimate {
     let [condition, yes, no] = arguments else {
-        return Known::default();
+        return NodeEstimate::default();
     };
-    Known {
+    NodeEstimate {
         cost: condition.cost + yes.cost.union(no.cost),
         size: Some(yes.size_or_unknown().union(no.size_or_unknown())),
         elements: Elements::union(yes.elements, no.elements),
-        ..Known::default()
+        ..NodeEstimate::default()
     }
 }
 
-/// Where the result of a call lies in the schema, for `list[0]` and `map['a']`, and what lists hold that are put together.
-pub(super) fn place(name: &str, arguments: &[Known], matched: &[u8], known: &mut Known) {
+/// Where the result of a call is in the schema, for `list[0]` and `map['a']`, and what lists hold that are put together.
+pub(super) fn locate_result(
+    name: &str,
+    arguments: &[NodeEstimate],
+    matched: &[u8],
+    known: &mut NodeEstimate,
+) {
     let [first, second, ..] = arguments else {
         return;
     };

@@ -2,7 +2,7 @@
 
 use std::ops::{Add, Mul};
 
-/// Between which bounds a cost or a size lies.
+/// The bounds of a cost or a size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Range {
     pub min: u64,

@@ -3,7 +3,7 @@
 use crate::names::unescape;
 use crate::schema::{Schema, Shape, most_elements, property};
 
-/// The way from a variable to a value. Without one, nothing is known.
+/// The path from a variable to a value. Without one, nothing is known.
 pub(super) type Path = Vec<Step>;
 
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub(super) enum Step {
     Indices,
 }
 
-/// The most characters, items or entries of what lies there. None where there is nothing.
+/// The most characters, items or entries of what is there. None where there is nothing.
 pub(super) fn largest(root: &dyn Schema, path: &[Step]) -> Option<u64> {
     let Some((step, rest)) = path.split_first() else {
         return Some(most_elements(root));

@@ -6,72 +6,82 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use api_machinery::go_quote;
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Library, Value};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
-    ("ip", Price::Address, ip, &["(string): ip", "cidr.(): ip"]),
-    ("isIP", Price::ReadFirst, is_ip, &["(string): bool"]),
+    (
+        "ip",
+        CostRule::Address,
+        ip,
+        &["(string): ip", "cidr.(): ip"],
+    ),
+    ("isIP", CostRule::ReadFirst, is_ip, &["(string): bool"]),
     (
         "ip.isCanonical",
-        Price::ReadTwice,
+        CostRule::ReadTwice,
         is_canonical,
         &["(string): bool"],
     ),
     (
         "family",
-        Price::ONE,
+        CostRule::ONE,
         |_, ip| about(ip, |ip| Value::Int(if ip.is_ipv4() { 4 } else { 6 })),
         &["ip.(): int"],
     ),
     (
         "isUnspecified",
-        Price::ONE,
+        CostRule::ONE,
         |_, ip| is(ip, |ip| ip.is_unspecified()),
         TEST,
     ),
     (
         "isLoopback",
-        Price::ONE,
+        CostRule::ONE,
         |_, ip| is(ip, |ip| ip.is_loopback()),
         TEST,
     ),
     (
         "isLinkLocalMulticast",
-        Price::ONE,
+        CostRule::ONE,
         |_, ip| is(ip, is_local_multicast),
         TEST,
     ),
     (
         "isLinkLocalUnicast",
-        Price::ONE,
+        CostRule::ONE,
         |_, ip| is(ip, is_local_unicast),
         TEST,
     ),
     (
         "isGlobalUnicast",
-        Price::ONE,
+        CostRule::ONE,
         |_, ip| is(ip, is_global_unicast),
         TEST,
     ),
-    ("cidr", Price::ReadFirst, cidr, &["(string): cidr"]),
-    ("isCIDR", Price::ReadFirst, is_cidr, &["(string): bool"]),
+    ("cidr", CostRule::ReadFirst, cidr, &["(string): cidr"]),
+    ("isCIDR", CostRule::ReadFirst, is_cidr, &["(string): bool"]),
     (
         "containsIP",
-        Price::HoldsAddress,
+        CostRule::HoldsAddress,
         contains_ip,
         &["cidr.(string): bool", "cidr.(ip): bool"],
     ),
     (
         "containsCIDR",
-        Price::HoldsNetwork,
+        CostRule::HoldsNetwork,
         contains_cidr,
         &["cidr.(string): bool", "cidr.(cidr): bool"],
     ),
-    ("prefixLength", Price::ONE, prefix_length, &["cidr.(): int"]),
-    ("masked", Price::ONE, masked, &["cidr.(): cidr"]),
+    (
+        "prefixLength",
+        CostRule::ONE,
+        prefix_length,
+        &["cidr.(): int"],
+    ),
+    ("masked", CostRule::ONE, masked, &["cidr.(): cidr"]),
 ];
 
 const TEST: &[&str] = &["ip.(): bool"];
@@ -118,9 +128,9 @@ impl Cidr {
 }
 
 /// Why a text is no address, with the rest of the text that it is about.
-type Refusal<'t> = (&'static str, &'t str);
+type ParseError<'t> = (&'static str, &'t str);
 
-fn parse_v4(text: &str) -> Result<Ipv4Addr, Refusal<'_>> {
+fn parse_v4(text: &str) -> Result<Ipv4Addr, ParseError<'_>> {
     let mut fields = [0_u8; 4];
     let (mut field, mut value, mut digits) = (0, 0_u16, 0);
     for (index, byte) in text.bytes().enumerate() {
@@ -155,7 +165,7 @@ fn parse_v4(text: &str) -> Result<Ipv4Addr, Refusal<'_>> {
     Ok(fields.into())
 }
 
-fn parse_v6(text: &str) -> Result<Ipv6Addr, Refusal<'_>> {
+fn parse_v6(text: &str) -> Result<Ipv6Addr, ParseError<'_>> {
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
@@ -230,14 +240,14 @@ fn not_mapped(address: IpAddr, text: &str) -> Result<IpAddr, String> {
 }
 
 fn parse_network(text: &str) -> Result<Cidr, String> {
-    let refuse = |why: String| {
+    let reject = |why: String| {
         Err(format!(
             "network address parse error during conversion from string: netip.ParsePrefix({}): {why}",
             go_quote(text)
         ))
     };
     let Some((address, length)) = text.rsplit_once('/') else {
-        return refuse("no '/'".to_owned());
+        return reject("no '/'".to_owned());
     };
     let parsed = match address.contains(':') {
         true => parse_v6(address).map(IpAddr::V6),
@@ -245,20 +255,20 @@ fn parse_network(text: &str) -> Result<Cidr, String> {
     };
     let address = match parsed {
         Ok(address) => address,
-        Err((why, _)) => return refuse(format!("ParseAddr({}): {why}", go_quote(address))),
+        Err((why, _)) => return reject(format!("ParseAddr({}): {why}", go_quote(address))),
     };
     let plain = !length.is_empty()
         && length.bytes().all(|byte| byte.is_ascii_digit())
         && (length.len() == 1 || !length.starts_with('0'));
     if !plain {
-        return refuse(format!("bad bits after slash: {}", go_quote(length)));
+        return reject(format!("bad bits after slash: {}", go_quote(length)));
     }
     let most = if address.is_ipv4() { 32 } else { 128 };
     match length.parse::<u8>() {
         Ok(length) if length <= most => {
             not_mapped(address, text).map(|address| Cidr { address, length })
         }
-        _ => refuse("prefix length out of range".to_owned()),
+        _ => reject("prefix length out of range".to_owned()),
     }
 }
 
@@ -285,23 +295,23 @@ fn is_global_unicast(address: IpAddr) -> bool {
         && !is_local_unicast(address)
 }
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn about<'v>(arguments: &[Value<'v>], what: fn(IpAddr) -> Value<'static>) -> Outcome<'v> {
+fn about<'v>(arguments: &[Value<'v>], what: fn(IpAddr) -> Value<'static>) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Ip(address))] => Ok(what(*address)),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn is<'v>(arguments: &[Value<'v>], test: fn(IpAddr) -> bool) -> Outcome<'v> {
+fn is<'v>(arguments: &[Value<'v>], test: fn(IpAddr) -> bool) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Ip(address))] => Ok(Value::Bool(test(*address))),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn ip<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn ip<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text)] => Ok(Value::Library(Library::Ip(parse_address(text)?))),
         [Value::Library(Library::Cidr(network))] => {
@@ -311,21 +321,21 @@ fn ip<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn is_ip<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_ip<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text)] => Ok(Value::Bool(parse_address(text).is_ok())),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn is_canonical<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_canonical<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text)] => Ok(Value::Bool(parse_address(text)?.to_string() == **text)),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn cidr<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn cidr<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -337,14 +347,14 @@ fn cidr<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn is_cidr<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_cidr<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text)] => Ok(Value::Bool(parse_network(text).is_ok())),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn contains_ip<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn contains_ip<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::Library(Library::Cidr(network)), other] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -357,7 +367,7 @@ fn contains_ip<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::Bool(network.holds(address)))
 }
 
-fn contains_cidr<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn contains_cidr<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::Library(Library::Cidr(network)), other] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -374,14 +384,14 @@ fn contains_cidr<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::Bool(within))
 }
 
-fn prefix_length<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn prefix_length<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Cidr(network))] => Ok(Value::Int(network.length.into())),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn masked<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn masked<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Cidr(network))] => {
             Ok(Value::Library(Library::Cidr(network.masked())))

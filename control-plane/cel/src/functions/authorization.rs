@@ -1,4 +1,4 @@
-//! The steps of a question to the authorizer, and what its answer says.
+//! The steps of a request to the authorizer, and what its decision says.
 
 use std::sync::Arc;
 
@@ -6,69 +6,69 @@ use api_machinery::{dns_label_errors, dns_subdomain_errors};
 
 use super::Row;
 use crate::authorization::{Authorization, Decision, ResourceTarget, Step};
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Library, Value};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "path",
-        Price::ONE,
+        CostRule::ONE,
         path,
         &["authorizer.(string): path_check"],
     ),
     (
         "group",
-        Price::ONE,
+        CostRule::ONE,
         group,
         &["authorizer.(string): group_check"],
     ),
     (
         "serviceAccount",
-        Price::ONE,
+        CostRule::ONE,
         service_account,
         &["authorizer.(string, string): authorizer"],
     ),
     (
         "resource",
-        Price::ONE,
+        CostRule::ONE,
         resource,
         &["group_check.(string): resource_check"],
     ),
     (
         "subresource",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| narrowed(arguments, |target, text| target.subresource = text),
         NARROWED,
     ),
     (
         "namespace",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| narrowed(arguments, |target, text| target.namespace = text),
         NARROWED,
     ),
     (
         "name",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| narrowed(arguments, |target, text| target.name = text),
         NARROWED,
     ),
     (
         "fieldSelector",
-        Price::Selector,
+        CostRule::Selector,
         |_, arguments| narrowed(arguments, |target, text| target.field_selector = text),
         NARROWED,
     ),
     (
         "labelSelector",
-        Price::Selector,
+        CostRule::Selector,
         |_, arguments| narrowed(arguments, |target, text| target.label_selector = text),
         NARROWED,
     ),
     (
         "check",
-        Price::Fixed(350_000),
+        CostRule::Fixed(350_000),
         check,
         &[
             "path_check.(string): decision",
@@ -77,25 +77,25 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "allowed",
-        Price::ONE,
+        CostRule::ONE,
         |_, decision| about(decision, |it| Value::Bool(it.allowed)),
         TEST,
     ),
     (
         "errored",
-        Price::ONE,
+        CostRule::ONE,
         |_, decision| about(decision, |it| Value::Bool(it.error.is_some())),
         TEST,
     ),
     (
         "reason",
-        Price::ONE,
+        CostRule::ONE,
         |_, decision| about(decision, |it| Value::text(it.reason.clone())),
         TEXT,
     ),
     (
         "error",
-        Price::ONE,
+        CostRule::ONE,
         |_, decision| {
             about(decision, |it| {
                 Value::text(it.error.clone().unwrap_or_default())
@@ -109,13 +109,13 @@ const NARROWED: &[&str] = &["resource_check.(string): resource_check"];
 const TEST: &[&str] = &["decision.(): bool"];
 const TEXT: &[&str] = &["decision.(): string"];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
 fn next<'v>(question: &Authorization<'v>, step: Step) -> Value<'v> {
     Value::Library(Library::Authorization(question.with(step).into()))
 }
 
-fn path<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn path<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [
             Value::Library(Library::Authorization(question)),
@@ -128,7 +128,7 @@ fn path<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn group<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn group<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [
             Value::Library(Library::Authorization(question)),
@@ -140,7 +140,7 @@ fn group<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn service_account<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn service_account<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [
         Value::Library(Library::Authorization(question)),
         Value::String(namespace),
@@ -160,7 +160,7 @@ fn service_account<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::Library(Library::Authorization(question.into())))
 }
 
-fn resource<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn resource<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [
         Value::Library(Library::Authorization(question)),
         Value::String(resource),
@@ -182,7 +182,7 @@ fn resource<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(next(question, Step::Resource(Box::new(target))))
 }
 
-fn narrowed<'v>(arguments: &[Value<'v>], set: fn(&mut ResourceTarget, String)) -> Outcome<'v> {
+fn narrowed<'v>(arguments: &[Value<'v>], set: fn(&mut ResourceTarget, String)) -> EvalResult<'v> {
     let [
         Value::Library(Library::Authorization(question)),
         Value::String(text),
@@ -198,7 +198,7 @@ fn narrowed<'v>(arguments: &[Value<'v>], set: fn(&mut ResourceTarget, String)) -
     Ok(next(question, Step::Resource(target)))
 }
 
-fn check<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn check<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [
         Value::Library(Library::Authorization(question)),
         Value::String(verb),
@@ -210,7 +210,7 @@ fn check<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::Library(Library::Decision(decision.into())))
 }
 
-fn about<'v>(arguments: &[Value<'v>], what: fn(&Decision) -> Value<'static>) -> Outcome<'v> {
+fn about<'v>(arguments: &[Value<'v>], what: fn(&Decision) -> Value<'static>) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Decision(decision))] => Ok(what(decision)),
         _ => Err(Error::no_such_overload()),

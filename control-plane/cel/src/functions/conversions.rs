@@ -1,27 +1,27 @@
 //! Functions named like types: they convert to them. `type` gives a value's type, `dyn` turns type checks off.
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Value, convert, type_name};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "bool",
-        Price::ONE,
+        CostRule::ONE,
         to::<0>,
         &["(bool): bool", "(string): bool"],
     ),
     (
         "bytes",
-        Price::ToBytes,
+        CostRule::ToBytes,
         to::<1>,
         &["(bytes): bytes", "(string): bytes"],
     ),
     (
         "double",
-        Price::ONE,
+        CostRule::ONE,
         to::<2>,
         &[
             "(double): double",
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "duration",
-        Price::ONE,
+        CostRule::ONE,
         to::<3>,
         &[
             "(duration): duration",
@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "int",
-        Price::ONE,
+        CostRule::ONE,
         to::<4>,
         &[
             "(int): int",
@@ -55,7 +55,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "string",
-        Price::ToString,
+        CostRule::ToString,
         to::<5>,
         &[
             "(string): string",
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "timestamp",
-        Price::ONE,
+        CostRule::ONE,
         to::<6>,
         &[
             "(timestamp): timestamp",
@@ -82,7 +82,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "uint",
-        Price::ONE,
+        CostRule::ONE,
         to::<7>,
         &[
             "(uint): uint",
@@ -93,7 +93,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "type",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| match arguments {
             [value] => Ok(Value::Type(type_name(value))),
             _ => Err(Error::no_such_overload()),
@@ -102,7 +102,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "dyn",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| match arguments {
             [value] => Ok(value.clone()),
             _ => Err(Error::no_such_overload()),
@@ -122,10 +122,13 @@ const TYPES: [&str; 8] = [
     "uint",
 ];
 
-fn to<'v, const TYPE: usize>(work: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
+fn to<'v, const TYPE: usize>(
+    tracker: &mut CostTracker,
+    arguments: &[Value<'v>],
+) -> Result<Value<'v>, Error> {
     let [value] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.step(1 + value.size() as usize / 16)?;
+    tracker.step(1 + value.size() as usize / 16)?;
     convert(value, TYPES[TYPE])
 }

@@ -1,30 +1,45 @@
 //! CEL's extensions for lists and sets: sorting, slices, ranges, set algebra.
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{List, Value, compare, equal, in_list, type_name};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "slice",
-        Price::NewList,
+        CostRule::NewList,
         slice,
         &["list(T).(int, int): list(T)"],
     ),
-    ("reverse", Price::NewList, reverse, &["list(T).(): list(T)"]),
-    ("lists.range", Price::NewList, range, &["(int): list(int)"]),
+    (
+        "reverse",
+        CostRule::NewList,
+        reverse,
+        &["list(T).(): list(T)"],
+    ),
+    (
+        "lists.range",
+        CostRule::NewList,
+        range,
+        &["(int): list(int)"],
+    ),
     (
         "flatten",
-        Price::Flatten,
+        CostRule::Flatten,
         flatten,
         &["list(list(T)).(): list(T)", "list(dyn).(int): list(dyn)"],
     ),
-    ("distinct", Price::Pairs, distinct, &["list(T).(): list(T)"]),
+    (
+        "distinct",
+        CostRule::Pairs,
+        distinct,
+        &["list(T).(): list(T)"],
+    ),
     (
         "sort",
-        Price::Pairs,
+        CostRule::Pairs,
         sort,
         &[
             "list(int).(): list(int)",
@@ -40,7 +55,7 @@ pub(super) const ROWS: &[Row] = &[
     // What `sortBy` becomes.
     (
         "@sortByAssociatedKeys",
-        Price::Pairs,
+        CostRule::Pairs,
         sort_by,
         &[
             "list(T).(list(int)): list(T)",
@@ -55,32 +70,32 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "sets.contains",
-        Price::Sets(1),
+        CostRule::Sets(1),
         sets_contains,
         &["(list(T), list(T)): bool"],
     ),
     (
         "sets.equivalent",
-        Price::Sets(2),
+        CostRule::Sets(2),
         sets_equivalent,
         &["(list(T), list(T)): bool"],
     ),
     (
         "sets.intersects",
-        Price::Sets(1),
+        CostRule::Sets(1),
         sets_intersect,
         &["(list(T), list(T)): bool"],
     ),
 ];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn all<'v>(list: &List<'v>, work: &mut Work) -> Result<Vec<Value<'v>>, Error> {
-    work.values(list.len())?;
+fn all<'v>(list: &List<'v>, tracker: &mut CostTracker) -> Result<Vec<Value<'v>>, Error> {
+    tracker.values(list.len())?;
     list.iter().collect()
 }
 
-fn slice<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn slice<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list), Value::Int(start), Value::Int(end)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -94,32 +109,32 @@ fn slice<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     if list.len() < last {
         return wrong(&format!("list is length {}", list.len()));
     }
-    work.values(last - first)?;
+    tracker.values(last - first)?;
     let values = (first..last).map(|index| list.at(index));
     Ok(Value::list(values.collect::<Result<_, _>>()?))
 }
 
-fn reverse<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn reverse<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    let mut values = all(list, work)?;
+    let mut values = all(list, tracker)?;
     values.reverse();
     Ok(Value::list(values))
 }
 
-fn range<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn range<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::Int(end)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    // Told before it is made: the price is one for each item.
+    // Computed before it is made: the cost is one for each item.
     let count = u64::try_from(*end).unwrap_or(0);
-    work.afford(count)?;
-    work.values(count as usize)?;
+    tracker.afford(count)?;
+    tracker.values(count as usize)?;
     Ok(Value::list((0..count as i64).map(Value::Int).collect()))
 }
 
-fn flatten<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn flatten<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (list, depth) = match arguments {
         [Value::List(list)] => (list, 1),
         [Value::List(list), Value::Int(depth)] => (list, *depth),
@@ -129,7 +144,7 @@ fn flatten<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
         return Err("level must be non-negative".into());
     }
     let mut flat = Vec::new();
-    flatten_into(list, depth, &mut flat, work)?;
+    flatten_into(list, depth, &mut flat, tracker)?;
     Ok(Value::list(flat))
 }
 
@@ -137,32 +152,32 @@ fn flatten_into<'v>(
     list: &List<'v>,
     depth: i64,
     flat: &mut Vec<Value<'v>>,
-    work: &mut Work,
+    tracker: &mut CostTracker,
 ) -> Result<(), Error> {
     for value in list.iter() {
-        work.values(1)?;
+        tracker.values(1)?;
         match value? {
-            Value::List(inner) if depth > 0 => flatten_into(&inner, depth - 1, flat, work)?,
+            Value::List(inner) if depth > 0 => flatten_into(&inner, depth - 1, flat, tracker)?,
             value => flat.push(value),
         }
     }
     Ok(())
 }
 
-fn distinct<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn distinct<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let mut kept: Vec<Value<'v>> = Vec::new();
-    for value in all(list, work)? {
+    for value in all(list, tracker)? {
         let mut seen = false;
         for other in &kept {
-            seen = equal(&value, other, work).unwrap_or(false);
+            seen = equal(&value, other, tracker).unwrap_or(false);
             if seen {
                 break;
             }
         }
-        work.step(0)?;
+        tracker.step(0)?;
         if !seen {
             kept.push(value);
         }
@@ -170,18 +185,18 @@ fn distinct<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::list(kept))
 }
 
-fn sort<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn sort<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [list] => sort_by(work, &[list.clone(), list.clone()]),
+        [list] => sort_by(tracker, &[list.clone(), list.clone()]),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn sort_by<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn sort_by<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list), Value::List(keys)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    let (values, keys) = (all(list, work)?, all(keys, work)?);
+    let (values, keys) = (all(list, tracker)?, all(keys, tracker)?);
     let Some(first) = keys.first() else {
         return Ok(arguments[0].clone());
     };
@@ -190,7 +205,7 @@ fn sort_by<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     if keys.iter().any(|key| *type_name(key) != *kind) {
         return Err("list elements must have the same type".into());
     }
-    work.step(keys.len() * 16)?;
+    tracker.step(keys.len() * 16)?;
     let mut pairs: Vec<_> = keys.into_iter().zip(values).collect();
     pairs.sort_by(|(a, _), (b, _)| compare(a, b).unwrap_or(std::cmp::Ordering::Equal));
     Ok(Value::list(
@@ -198,38 +213,38 @@ fn sort_by<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     ))
 }
 
-fn holds_all(list: &List<'_>, part: &List<'_>, work: &mut Work) -> Result<bool, Error> {
+fn holds_all(list: &List<'_>, part: &List<'_>, tracker: &mut CostTracker) -> Result<bool, Error> {
     for value in part.iter() {
-        if !in_list(&value?, list, work)? {
+        if !in_list(&value?, list, tracker)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn sets_contains<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn sets_contains<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [Value::List(list), Value::List(part)] => Ok(Value::Bool(holds_all(list, part, work)?)),
+        [Value::List(list), Value::List(part)] => Ok(Value::Bool(holds_all(list, part, tracker)?)),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn sets_equivalent<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn sets_equivalent<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::List(a), Value::List(b)] => {
-            let same = holds_all(a, b, work)? && holds_all(b, a, work)?;
+            let same = holds_all(a, b, tracker)? && holds_all(b, a, tracker)?;
             Ok(Value::Bool(same))
         }
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn sets_intersect<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn sets_intersect<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(a), Value::List(b)] = arguments else {
         return Err(Error::no_such_overload());
     };
     for value in a.iter() {
-        if in_list(&value?, b, work)? {
+        if in_list(&value?, b, tracker)? {
             return Ok(Value::Bool(true));
         }
     }

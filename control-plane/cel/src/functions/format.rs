@@ -5,15 +5,15 @@ use std::fmt::Write;
 use api_machinery::go_quote;
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::types::Type;
 use crate::value::{List, Map, Value, display, type_name};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[(
     "format",
-    Price::Format,
+    CostRule::Format,
     format,
     &["string.(list(dyn)): string"],
 )];
@@ -73,7 +73,7 @@ fn piece<'f>(rest: &mut &'f str) -> Result<Piece<'f>, String> {
     Ok(Piece::Clause { letter, precision })
 }
 
-fn format<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
+fn format<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
     let [Value::String(template), Value::List(values)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -90,11 +90,11 @@ fn format<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Err
             Piece::Text(text) => out.push_str(text),
             Piece::Clause { letter, precision } => {
                 next += 1;
-                clause(&mut out, &value, letter, precision, work)
+                clause(&mut out, &value, letter, precision, tracker)
                     .map_err(|error| wrapped(&error))?;
             }
         }
-        work.text(out.len())?;
+        tracker.text(out.len())?;
     }
     Ok(Value::text(out))
 }
@@ -104,7 +104,7 @@ fn wrapped(error: &Error) -> Error {
 }
 
 /// What a clause says of a value that it cannot show.
-fn refusal(letter: char, kind: &str) -> String {
+fn unsupported_clause(letter: char, kind: &str) -> String {
     let takes = match letter {
         'd' => "decimal clause can only be used on integers",
         'f' => "fixed-point clause can only be used on doubles",
@@ -124,12 +124,12 @@ fn clause(
     value: &Value<'_>,
     letter: char,
     precision: Option<usize>,
-    work: &mut Work,
+    tracker: &mut CostTracker,
 ) -> Result<(), Error> {
     let precision = precision.unwrap_or(6);
     let upper = letter == 'X';
     let written = match (letter, value) {
-        ('s', value) => return plain(out, value, work),
+        ('s', value) => return plain(out, value, tracker),
         ('d' | 'b' | 'x' | 'X' | 'o', Value::Int(number)) => {
             // Negative numbers have a sign, not two's complement.
             if *number < 0 {
@@ -147,11 +147,11 @@ fn clause(
                 Value::String(text) if **text == *"NaN" => f64::NAN,
                 Value::String(text) if **text == *"Infinity" => f64::INFINITY,
                 Value::String(text) if **text == *"-Infinity" => f64::NEG_INFINITY,
-                _ => return Err(refusal(letter, &type_name(value)).into()),
+                _ => return Err(unsupported_clause(letter, &type_name(value)).into()),
             };
             number_in_english(out, number, letter == 'e', precision)
         }
-        _ => return Err(refusal(letter, &type_name(value)).into()),
+        _ => return Err(unsupported_clause(letter, &type_name(value)).into()),
     };
     written.expect("a text can be written to");
     Ok(())
@@ -221,17 +221,17 @@ fn number_in_english(
 }
 
 /// A value for `%s`.
-fn plain(out: &mut String, value: &Value<'_>, work: &mut Work) -> Result<(), Error> {
+fn plain(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
     match value {
-        Value::List(list) => listed(out, list, work),
-        Value::Map(map) => mapped(out, map, work),
+        Value::List(list) => listed(out, list, tracker),
+        Value::Map(map) => mapped(out, map, tracker),
         Value::Library(_)
         | Value::Optional(_)
         | Value::Message(_)
         | Value::Variables
-        | Value::Unknown(_) => Err(refusal('s', &type_name(value)).into()),
+        | Value::Unknown(_) => Err(unsupported_clause('s', &type_name(value)).into()),
         _ => {
-            work.text(out.len())?;
+            tracker.text(out.len())?;
             out.push_str(&display(value)?);
             Ok(())
         }
@@ -239,9 +239,9 @@ fn plain(out: &mut String, value: &Value<'_>, work: &mut Work) -> Result<(), Err
 }
 
 /// A value within a list or a map: as an expression would write it.
-fn literal(out: &mut String, value: &Value<'_>, work: &mut Work) -> Result<(), Error> {
-    work.step(4)?;
-    work.text(out.len() / 64)?;
+fn literal(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
+    tracker.step(4)?;
+    tracker.text(out.len() / 64)?;
     match value {
         Value::String(text) => out.push_str(&go_quote(text)),
         Value::Bytes(bytes) => {
@@ -261,32 +261,32 @@ fn literal(out: &mut String, value: &Value<'_>, work: &mut Work) -> Result<(), E
         Value::Library(_) | Value::Optional(_) | Value::Message(_) => {
             return Err(format!("no formatting function for {}", &*type_name(value)).into());
         }
-        _ => plain(out, value, work)?,
+        _ => plain(out, value, tracker)?,
     }
     if out.len() > 10 << 20 {
-        return work.text(usize::MAX);
+        return tracker.text(usize::MAX);
     }
     Ok(())
 }
 
-fn listed(out: &mut String, list: &List<'_>, work: &mut Work) -> Result<(), Error> {
+fn listed(out: &mut String, list: &List<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
     out.push('[');
     for (index, value) in list.iter().enumerate() {
         if index > 0 {
             out.push_str(", ");
         }
-        literal(out, &value?, work)?;
+        literal(out, &value?, tracker)?;
     }
     out.push(']');
     Ok(())
 }
 
-fn mapped(out: &mut String, map: &Map<'_>, work: &mut Work) -> Result<(), Error> {
+fn mapped(out: &mut String, map: &Map<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
     let mut entries = Vec::new();
     for key in map.keys() {
         if let Some(value) = map.get(&key)? {
             let mut shown = String::new();
-            literal(&mut shown, &key, work)?;
+            literal(&mut shown, &key, tracker)?;
             entries.push((shown, value));
         }
     }
@@ -298,7 +298,7 @@ fn mapped(out: &mut String, map: &Map<'_>, work: &mut Work) -> Result<(), Error>
         }
         out.push_str(key);
         out.push(':');
-        literal(out, value, work)?;
+        literal(out, value, tracker)?;
     }
     out.push('}');
     Ok(())
@@ -332,7 +332,10 @@ pub(crate) fn check_format(
                 Type::Optional(_) => "optional_type".to_owned(),
                 kind => kind.to_string(),
             };
-            let error = format!("error during formatting: {}", refusal(letter, &name));
+            let error = format!(
+                "error during formatting: {}",
+                unsupported_clause(letter, &name)
+            );
             return Err((Some(next), error));
         }
         next += 1;

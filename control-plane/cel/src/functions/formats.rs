@@ -7,15 +7,15 @@ use api_machinery::{
 use base64::Engine;
 
 use super::{Row, Url};
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Library, Timestamp, Value};
-use crate::work::Work;
 
 /// A format that texts can be held against.
 pub struct Format {
     pub(crate) name: &'static str,
-    /// The length of the pattern that upstream has for it: the price is counted by that.
+    /// The length of the pattern that upstream has for it: the cost is counted by that.
     pub(crate) pattern_length: u64,
     errors: fn(&str) -> Vec<String>,
 }
@@ -27,33 +27,43 @@ impl std::fmt::Debug for Format {
 }
 
 pub(super) const ROWS: &[Row] = &[
-    ("format.dns1123Label", Price::ONE, named::<0>, FORMAT),
-    ("format.dns1123Subdomain", Price::ONE, named::<1>, FORMAT),
-    ("format.dns1035Label", Price::ONE, named::<2>, FORMAT),
-    ("format.qualifiedName", Price::ONE, named::<3>, FORMAT),
-    ("format.dns1123LabelPrefix", Price::ONE, named::<4>, FORMAT),
+    ("format.dns1123Label", CostRule::ONE, named::<0>, FORMAT),
+    ("format.dns1123Subdomain", CostRule::ONE, named::<1>, FORMAT),
+    ("format.dns1035Label", CostRule::ONE, named::<2>, FORMAT),
+    ("format.qualifiedName", CostRule::ONE, named::<3>, FORMAT),
+    (
+        "format.dns1123LabelPrefix",
+        CostRule::ONE,
+        named::<4>,
+        FORMAT,
+    ),
     (
         "format.dns1123SubdomainPrefix",
-        Price::ONE,
+        CostRule::ONE,
         named::<5>,
         FORMAT,
     ),
-    ("format.dns1035LabelPrefix", Price::ONE, named::<6>, FORMAT),
-    ("format.labelValue", Price::ONE, named::<7>, FORMAT),
-    ("format.uri", Price::ONE, named::<8>, FORMAT),
-    ("format.uuid", Price::ONE, named::<9>, FORMAT),
-    ("format.byte", Price::ONE, named::<10>, FORMAT),
-    ("format.date", Price::ONE, named::<11>, FORMAT),
-    ("format.datetime", Price::ONE, named::<12>, FORMAT),
+    (
+        "format.dns1035LabelPrefix",
+        CostRule::ONE,
+        named::<6>,
+        FORMAT,
+    ),
+    ("format.labelValue", CostRule::ONE, named::<7>, FORMAT),
+    ("format.uri", CostRule::ONE, named::<8>, FORMAT),
+    ("format.uuid", CostRule::ONE, named::<9>, FORMAT),
+    ("format.byte", CostRule::ONE, named::<10>, FORMAT),
+    ("format.date", CostRule::ONE, named::<11>, FORMAT),
+    ("format.datetime", CostRule::ONE, named::<12>, FORMAT),
     (
         "format.named",
-        Price::ONE,
+        CostRule::ONE,
         by_name,
         &["(string): optional(format)"],
     ),
     (
         "validate",
-        Price::Validate,
+        CostRule::Validate,
         validate,
         &["format.(string): optional(list(string))"],
     ),
@@ -80,17 +90,17 @@ static FORMATS: [Format; 13] = [
         Url::parse(text).err().into_iter().collect()
     }),
     format("uuid", 79, |text| {
-        refuse_unless(is_uuid(text), "does not match the UUID format")
+        error_unless(is_uuid(text), "does not match the UUID format")
     }),
     format("byte", 84, |text| {
         let decoded = base64::engine::general_purpose::STANDARD.decode(text);
-        refuse_unless(decoded.is_ok(), "invalid base64")
+        error_unless(decoded.is_ok(), "invalid base64")
     }),
     format("date", 64, |text| {
-        refuse_unless(Timestamp::parse_date(text).is_some(), "invalid date")
+        error_unless(Timestamp::parse_date(text).is_some(), "invalid date")
     }),
     format("datetime", 64, |text| {
-        refuse_unless(Timestamp::parse(text).is_some(), "invalid datetime")
+        error_unless(Timestamp::parse(text).is_some(), "invalid datetime")
     }),
 ];
 
@@ -106,7 +116,7 @@ const fn format(
     }
 }
 
-fn refuse_unless(valid: bool, why: &str) -> Vec<String> {
+fn error_unless(valid: bool, why: &str) -> Vec<String> {
     if valid {
         Vec::new()
     } else {
@@ -133,13 +143,13 @@ fn is_uuid(text: &str) -> bool {
         && hyphens.eq([8, 13, 18, 23].into_iter().take(text.len() - 32))
 }
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn named<'v, const FORMAT: usize>(_: &mut Work, _: &[Value<'v>]) -> Outcome<'v> {
+fn named<'v, const FORMAT: usize>(_: &mut CostTracker, _: &[Value<'v>]) -> EvalResult<'v> {
     Ok(Value::Library(Library::Format(&FORMATS[FORMAT])))
 }
 
-fn by_name<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn by_name<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(name)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -149,11 +159,11 @@ fn by_name<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     ))
 }
 
-fn validate<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn validate<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::Library(Library::Format(format)), Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(text.len())?;
+    tracker.text(text.len())?;
     let errors = (format.errors)(text);
     let errors: Vec<_> = errors.into_iter().map(Value::text).collect();
     Ok(Value::optional(

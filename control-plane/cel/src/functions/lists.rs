@@ -1,17 +1,17 @@
-//! Kubernetes' own functions on lists, and the places of items and of texts.
+//! Kubernetes' own functions on lists, and the positions of items and of texts.
 
 use std::cmp::Ordering;
 
 use super::{Row, operators, strings};
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{List, Value, compare, equal};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "isSorted",
-        Price::Elements,
+        CostRule::Elements,
         is_sorted,
         &[
             "list(int).(): bool",
@@ -26,7 +26,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "sum",
-        Price::Elements,
+        CostRule::Elements,
         sum,
         &[
             "list(int).(): int",
@@ -35,11 +35,11 @@ pub(super) const ROWS: &[Row] = &[
             "list(duration).(): duration",
         ],
     ),
-    ("max", Price::Elements, max, EXTREMES),
-    ("min", Price::Elements, min, EXTREMES),
+    ("max", CostRule::Elements, max, EXTREMES),
+    ("min", CostRule::Elements, min, EXTREMES),
     (
         "indexOf",
-        Price::Elements,
+        CostRule::Elements,
         index_of,
         &[
             "string.(string): int",
@@ -49,7 +49,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "lastIndexOf",
-        Price::Elements,
+        CostRule::Elements,
         last_index_of,
         &[
             "string.(string): int",
@@ -70,15 +70,15 @@ const EXTREMES: &[&str] = &[
     "list(bytes).(): bytes",
 ];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn is_sorted<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_sorted<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let mut last: Option<Value<'v>> = None;
     for value in list.iter() {
-        work.step(1)?;
+        tracker.step(1)?;
         let value = value?;
         if let Some(last) = &last
             && compare(last, &value)?.is_gt()
@@ -90,15 +90,15 @@ fn is_sorted<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::Bool(true))
 }
 
-fn sum<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn sum<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let mut total = None;
     for value in list.iter() {
-        work.step(1)?;
+        tracker.step(1)?;
         total = Some(match total {
-            Some(total) => operators::add(work, &[total, value?])?,
+            Some(total) => operators::add(tracker, &[total, value?])?,
             None => value?,
         });
     }
@@ -106,20 +106,20 @@ fn sum<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
 }
 
 fn extreme<'v>(
-    work: &mut Work,
+    tracker: &mut CostTracker,
     arguments: &[Value<'v>],
     name: &str,
-    wanted: Ordering,
-) -> Outcome<'v> {
+    expected: Ordering,
+) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let mut found: Option<Value<'v>> = None;
     for value in list.iter() {
-        work.step(1)?;
+        tracker.step(1)?;
         let value = value?;
         let better = match &found {
-            Some(found) => compare(&value, found)? == wanted,
+            Some(found) => compare(&value, found)? == expected,
             None => true,
         };
         if better {
@@ -129,32 +129,32 @@ fn extreme<'v>(
     found.ok_or_else(|| format!("{name} called on empty list").into())
 }
 
-fn max<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
-    extreme(work, arguments, "max", Ordering::Greater)
+fn max<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
+    extreme(tracker, arguments, "max", Ordering::Greater)
 }
 
-fn min<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
-    extreme(work, arguments, "min", Ordering::Less)
+fn min<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
+    extreme(tracker, arguments, "min", Ordering::Less)
 }
 
-/// The first of these places that holds the value.
-fn place<'v>(
+/// The first of these positions that holds the value.
+fn position<'v>(
     list: &List<'v>,
     value: &Value<'v>,
-    places: impl Iterator<Item = usize>,
-    work: &mut Work,
-) -> Outcome<'v> {
-    for index in places {
-        if equal(&list.at(index)?, value, work)? {
+    positions: impl Iterator<Item = usize>,
+    tracker: &mut CostTracker,
+) -> EvalResult<'v> {
+    for index in positions {
+        if equal(&list.at(index)?, value, tracker)? {
             return Ok(Value::Int(index as i64));
         }
     }
     Ok(Value::Int(-1))
 }
 
-fn index_of<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn index_of<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [Value::List(list), value] => place(list, value, 0..list.len(), work),
+        [Value::List(list), value] => position(list, value, 0..list.len(), tracker),
         [Value::String(text), Value::String(part)] => {
             Ok(Value::Int(strings::index_of(text, part, 0)?))
         }
@@ -165,9 +165,9 @@ fn index_of<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn last_index_of<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn last_index_of<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [Value::List(list), value] => place(list, value, (0..list.len()).rev(), work),
+        [Value::List(list), value] => position(list, value, (0..list.len()).rev(), tracker),
         [Value::String(text), Value::String(part)] => {
             Ok(Value::Int(strings::last_index_of(text, part, None)?))
         }

@@ -3,22 +3,22 @@
 use std::cmp::Ordering;
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Key, List, Map, Value, compare, concatenate, equal, in_list, no_such_key};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
-    ("!_", Price::ONE, not, &["(bool): bool"]),
+    ("!_", CostRule::ONE, not, &["(bool): bool"]),
     (
         "-_",
-        Price::ONE,
+        CostRule::ONE,
         negate,
         &["(double): double", "(int): int"],
     ),
     (
         "_+_",
-        Price::Add,
+        CostRule::Add,
         add,
         &[
             "(bytes, bytes): bytes",
@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "_-_",
-        Price::ONE,
+        CostRule::ONE,
         subtract,
         &[
             "(double, double): double",
@@ -47,7 +47,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "_*_",
-        Price::ONE,
+        CostRule::ONE,
         multiply,
         &[
             "(double, double): double",
@@ -57,7 +57,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "_/_",
-        Price::ONE,
+        CostRule::ONE,
         divide,
         &[
             "(double, double): double",
@@ -67,25 +67,25 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "_%_",
-        Price::ONE,
+        CostRule::ONE,
         modulo,
         &["(int, int): int", "(uint, uint): uint"],
     ),
-    ("_==_", Price::Compare, equals, &["(A, A): bool"]),
-    ("_!=_", Price::Compare, differs, &["(A, A): bool"]),
-    ("_<_", Price::Compare, less, ORDERED),
-    ("_<=_", Price::Compare, less_or_equal, ORDERED),
-    ("_>_", Price::Compare, greater, ORDERED),
-    ("_>=_", Price::Compare, greater_or_equal, ORDERED),
+    ("_==_", CostRule::Compare, equals, &["(A, A): bool"]),
+    ("_!=_", CostRule::Compare, differs, &["(A, A): bool"]),
+    ("_<_", CostRule::Compare, less, ORDERED),
+    ("_<=_", CostRule::Compare, less_or_equal, ORDERED),
+    ("_>_", CostRule::Compare, greater, ORDERED),
+    ("_>=_", CostRule::Compare, greater_or_equal, ORDERED),
     (
         "@in",
-        Price::In,
+        CostRule::In,
         contains,
         &["(A, list(A)): bool", "(A, map(A, B)): bool"],
     ),
     (
         "_[_]",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| match arguments {
             [value, key] => index(value, key),
             _ => Err(Error::no_such_overload()),
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "_[?_]",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| match arguments {
             [value, key] => optional_index(value, key),
             _ => Err(Error::no_such_overload()),
@@ -113,7 +113,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "size",
-        Price::ONE,
+        CostRule::ONE,
         size,
         &[
             "(bytes): int",
@@ -145,28 +145,28 @@ const ORDERED: &[&str] = &[
     "(duration, duration): bool",
 ];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn int<'v>(result: Option<i64>) -> Outcome<'v> {
+fn int<'v>(result: Option<i64>) -> EvalResult<'v> {
     Ok(Value::Int(result.ok_or("integer overflow")?))
 }
 
-fn uint<'v>(result: Option<u64>) -> Outcome<'v> {
+fn uint<'v>(result: Option<u64>) -> EvalResult<'v> {
     Ok(Value::Uint(result.ok_or("unsigned integer overflow")?))
 }
 
-fn duration<'v>(result: Option<i64>) -> Outcome<'v> {
+fn duration<'v>(result: Option<i64>) -> EvalResult<'v> {
     Ok(Value::Duration(result.ok_or("duration overflow")?))
 }
 
-fn not<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn not<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Bool(value)] => Ok(Value::Bool(!value)),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn negate<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn negate<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Int(value)] => int(value.checked_neg()),
         [Value::Double(value)] => Ok(Value::Double(-value)),
@@ -175,7 +175,7 @@ fn negate<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-pub(super) fn add<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+pub(super) fn add<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [a, b] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -184,11 +184,11 @@ pub(super) fn add<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
         (Value::Uint(a), Value::Uint(b)) => uint(a.checked_add(*b)),
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
         (Value::String(a), Value::String(b)) => {
-            work.text(a.len() + b.len())?;
+            tracker.text(a.len() + b.len())?;
             Ok(Value::text([&**a, &**b].concat()))
         }
         (Value::Bytes(a), Value::Bytes(b)) => {
-            work.text(a.len() + b.len())?;
+            tracker.text(a.len() + b.len())?;
             Ok(Value::Bytes([&**a, &**b].concat().into()))
         }
         (Value::Duration(a), Value::Duration(b)) => duration(a.checked_add(*b)),
@@ -196,12 +196,12 @@ pub(super) fn add<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
         | (Value::Duration(length), Value::Timestamp(time)) => {
             Ok(Value::Timestamp(time.plus(i128::from(*length))?))
         }
-        (Value::List(a), Value::List(b)) => Ok(Value::List(concatenate(a, b, work)?)),
+        (Value::List(a), Value::List(b)) => Ok(Value::List(concatenate(a, b, tracker)?)),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn subtract<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn subtract<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Int(a), Value::Int(b)] => int(a.checked_sub(*b)),
         [Value::Uint(a), Value::Uint(b)] => uint(a.checked_sub(*b)),
@@ -215,7 +215,7 @@ fn subtract<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn multiply<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn multiply<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Int(a), Value::Int(b)] => int(a.checked_mul(*b)),
         [Value::Uint(a), Value::Uint(b)] => uint(a.checked_mul(*b)),
@@ -224,7 +224,7 @@ fn multiply<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn divide<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn divide<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
             Err("division by zero".into())
@@ -236,7 +236,7 @@ fn divide<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn modulo<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn modulo<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
             Err("modulus by zero".into())
@@ -247,16 +247,16 @@ fn modulo<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn equals<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn equals<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [a, b] => Ok(Value::Bool(equal(a, b, work)?)),
+        [a, b] => Ok(Value::Bool(equal(a, b, tracker)?)),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn differs<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn differs<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [a, b] => Ok(Value::Bool(!equal(a, b, work)?)),
+        [a, b] => Ok(Value::Bool(!equal(a, b, tracker)?)),
         _ => Err(Error::no_such_overload()),
     }
 }
@@ -268,43 +268,43 @@ fn order(arguments: &[Value<'_>]) -> Result<Ordering, Error> {
     }
 }
 
-fn less<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn less<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     Ok(Value::Bool(order(arguments)?.is_lt()))
 }
 
-fn less_or_equal<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn less_or_equal<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     Ok(Value::Bool(order(arguments)?.is_le()))
 }
 
-fn greater<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn greater<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     Ok(Value::Bool(order(arguments)?.is_gt()))
 }
 
-fn greater_or_equal<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn greater_or_equal<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     Ok(Value::Bool(order(arguments)?.is_ge()))
 }
 
-fn contains<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn contains<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [value, Value::List(list)] => Ok(Value::Bool(in_list(value, list, work)?)),
+        [value, Value::List(list)] => Ok(Value::Bool(in_list(value, list, tracker)?)),
         [key, Value::Map(map)] => Ok(Value::Bool(map.get(key)?.is_some())),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn size<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn size<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [value @ (Value::String(_) | Value::Bytes(_) | Value::List(_) | Value::Map(_))] => {
             // Characters are counted.
-            work.step(value.as_str().map_or(0, |text| text.len() / 32))?;
+            tracker.step(value.as_str().map_or(0, |text| text.len() / 32))?;
             Ok(Value::Int(value.size() as i64))
         }
         _ => Err(Error::no_such_overload()),
     }
 }
 
-/// The whole number that an index is, for lists: `1`, `1u` and `1.0` are the same place.
-fn place(key: &Value<'_>) -> Result<i64, Error> {
+/// The whole number that an index is, for lists: `1`, `1u` and `1.0` are the same position.
+fn position(key: &Value<'_>) -> Result<i64, Error> {
     match Key::of(key) {
         Some(Key::Int(index)) => Ok(index),
         _ => Err(format!(
@@ -335,25 +335,27 @@ fn map_entry<'v>(map: &Map<'v>, key: &Value<'_>) -> Result<Option<Value<'v>>, Er
 }
 
 fn list_item<'v>(list: &List<'v>, key: &Value<'_>) -> Result<Option<Value<'v>>, Error> {
-    let index = usize::try_from(place(key)?).ok();
+    let index = usize::try_from(position(key)?).ok();
     index.and_then(|index| list.get(index)).transpose()
 }
 
 /// `value[key]`, also for fields. What has no parts has no such key.
-pub(crate) fn index<'v>(value: &Value<'v>, key: &Value<'_>) -> Outcome<'v> {
+pub(crate) fn index<'v>(value: &Value<'v>, key: &Value<'_>) -> EvalResult<'v> {
     match value {
         Value::Optional(None) => Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => Ok(Value::optional(find(inner, key)?)),
         _ => match (find(value, key)?, value) {
             (Some(found), _) => Ok(found),
-            (None, Value::List(_)) => Err(format!("index out of bounds: {}", place(key)?).into()),
+            (None, Value::List(_)) => {
+                Err(format!("index out of bounds: {}", position(key)?).into())
+            }
             (None, _) => Err(no_such_key(key)),
         },
     }
 }
 
 /// `value[?key]`, also for `value.?field`.
-pub(crate) fn optional_index<'v>(value: &Value<'v>, key: &Value<'_>) -> Outcome<'v> {
+pub(crate) fn optional_index<'v>(value: &Value<'v>, key: &Value<'_>) -> EvalResult<'v> {
     match value {
         Value::Optional(None) => Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => Ok(Value::optional(find(inner, key)?)),

@@ -1,15 +1,15 @@
 //! Optional values. `or` and `orValue` are evaluated apart, since they may leave their argument alone.
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Key, Text, Value};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "optional.of",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| match arguments {
             [value] => Ok(Value::optional(Some(value.clone()))),
             _ => Err(Error::no_such_overload()),
@@ -18,20 +18,20 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "optional.ofNonZeroValue",
-        Price::ONE,
+        CostRule::ONE,
         of_non_zero,
         &["(V): optional(V)"],
     ),
     (
         "optional.none",
-        Price::ONE,
+        CostRule::ONE,
         |_, _| Ok(Value::Optional(None)),
         &["(): optional(V)"],
     ),
-    ("value", Price::ONE, value, &["optional(V).(): V"]),
+    ("value", CostRule::ONE, value, &["optional(V).(): V"]),
     (
         "hasValue",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| match arguments {
             [Value::Optional(value)] => Ok(Value::Bool(value.is_some())),
             _ => Err(Error::no_such_overload()),
@@ -40,45 +40,45 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "or",
-        Price::ONE,
+        CostRule::ONE,
         evaluated_apart,
         &["optional(V).(optional(V)): optional(V)"],
     ),
     (
         "orValue",
-        Price::ONE,
+        CostRule::ONE,
         evaluated_apart,
         &["optional(V).(V): V"],
     ),
     (
         "first",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| end(arguments, true),
         &["list(V).(): optional(V)"],
     ),
     (
         "last",
-        Price::ONE,
+        CostRule::ONE,
         |_, arguments| end(arguments, false),
         &["list(V).(): optional(V)"],
     ),
     (
         "optional.unwrap",
-        Price::ONE,
+        CostRule::ONE,
         unwrap,
         &["(list(optional(V))): list(V)"],
     ),
     (
         "unwrapOpt",
-        Price::ONE,
+        CostRule::ONE,
         unwrap,
         &["list(optional(V)).(): list(V)"],
     ),
 ];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn evaluated_apart<'v>(_: &mut Work, _: &[Value<'v>]) -> Outcome<'v> {
+fn evaluated_apart<'v>(_: &mut CostTracker, _: &[Value<'v>]) -> EvalResult<'v> {
     Err(Error::no_such_overload())
 }
 
@@ -95,7 +95,7 @@ fn is_zero(value: &Value<'_>) -> bool {
     }
 }
 
-fn of_non_zero<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn of_non_zero<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [value] if is_zero(value) => Ok(Value::Optional(None)),
         [value] => Ok(Value::optional(Some(value.clone()))),
@@ -103,7 +103,7 @@ fn of_non_zero<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn value<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn value<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::Optional(Some(value))] => Ok((**value).clone()),
         [Value::Optional(None)] => Err("optional.none() dereference".into()),
@@ -111,7 +111,7 @@ fn value<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
 }
 
-fn end<'v>(arguments: &[Value<'v>], first: bool) -> Outcome<'v> {
+fn end<'v>(arguments: &[Value<'v>], first: bool) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -124,11 +124,11 @@ fn end<'v>(arguments: &[Value<'v>], first: bool) -> Outcome<'v> {
     Ok(Value::optional(found))
 }
 
-fn unwrap<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn unwrap<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.values(list.len())?;
+    tracker.values(list.len())?;
     let mut values = Vec::new();
     for value in list.iter() {
         match value? {

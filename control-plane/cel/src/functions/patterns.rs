@@ -3,23 +3,23 @@
 use std::ops::Range;
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::regexp::{Regexp, RegexpError};
 use crate::value::{Text, Value};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "matches",
-        Price::Match,
+        CostRule::Match,
         matches,
         &["(string, string): bool", "string.(string): bool"],
     ),
-    ("find", Price::Match, find, &["string.(string): string"]),
+    ("find", CostRule::Match, find, &["string.(string): string"]),
     (
         "findAll",
-        Price::Match,
+        CostRule::Match,
         find_all,
         &[
             "string.(string): list(string)",
@@ -56,13 +56,13 @@ impl Pattern {
 
 /// Compiles a pattern that is written as Go takes it.
 pub(crate) fn compile_pattern(pattern: &str) -> Result<Regexp, Error> {
-    match Regexp::new(pattern).map_err(refused)? {
-        regexp if regexp.size() > MAX_SIZE => Err(refused(RegexpError::TooLarge)),
+    match Regexp::new(pattern).map_err(rejected)? {
+        regexp if regexp.size() > MAX_SIZE => Err(rejected(RegexpError::TooLarge)),
         regexp => Ok(regexp),
     }
 }
 
-fn refused(error: RegexpError) -> Error {
+fn rejected(error: RegexpError) -> Error {
     error.to_string().into()
 }
 
@@ -71,31 +71,31 @@ pub(crate) fn match_pattern<'v>(
     pattern: Pattern,
     compiled: &Regexp,
     arguments: &[Value<'v>],
-    work: &mut Work,
+    tracker: &mut CostTracker,
 ) -> Result<Value<'v>, Error> {
     let (text, most) = match arguments {
         [Value::String(text), _] => (text, -1),
         [Value::String(text), _, Value::Int(most)] => (text, *most),
         _ => return Err(Error::no_such_overload()),
     };
-    work.step(text.len() / 8 + 10)?;
+    tracker.step(text.len() / 8 + 10)?;
     if !compiled.is_kept() {
-        work.step(compiled.size() * STEPS_PER_SIZE)?;
+        tracker.step(compiled.size() * STEPS_PER_SIZE)?;
     }
     let part = |found: Range<usize>| match text {
         Text::Borrowed(text) => Value::text(&text[found]),
         Text::Shared(_) => Value::text(text[found].to_owned()),
     };
     match pattern {
-        Pattern::Matches => compiled.is_match(text).map(Value::Bool).map_err(refused),
+        Pattern::Matches => compiled.is_match(text).map(Value::Bool).map_err(rejected),
         Pattern::Find => {
-            let found = compiled.find(text, 1).map_err(refused)?.pop();
+            let found = compiled.find(text, 1).map_err(rejected)?.pop();
             Ok(found.map_or_else(|| Value::text(""), part))
         }
         Pattern::FindAll => {
             let most = usize::try_from(most).unwrap_or(usize::MAX);
-            work.step(text.len())?;
-            let found = compiled.find(text, most).map_err(refused)?;
+            tracker.step(text.len())?;
+            let found = compiled.find(text, most).map_err(rejected)?;
             Ok(Value::list(found.into_iter().map(part).collect()))
         }
     }
@@ -104,31 +104,31 @@ pub(crate) fn match_pattern<'v>(
 /// For a pattern that the expression computes.
 fn computed<'v>(
     pattern: Pattern,
-    work: &mut Work,
+    tracker: &mut CostTracker,
     arguments: &[Value<'v>],
 ) -> Result<Value<'v>, Error> {
     let [Value::String(searched), Value::String(text), ..] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.step(Regexp::steps_to_read(text))?;
+    tracker.step(Regexp::steps_to_read(text))?;
     let compiled = compile_pattern(text).map_err(|error| match pattern {
         Pattern::Matches => error,
         Pattern::Find | Pattern::FindAll => format!("Illegal regex: {error}").into(),
     })?;
     // At worst each character is held against all of the pattern.
     let per_character = if compiled.size() > SMALL_SIZE { 256 } else { 8 };
-    work.step(compiled.size() * STEPS_PER_SIZE + searched.len() * per_character)?;
-    match_pattern(pattern, &compiled, arguments, work)
+    tracker.step(compiled.size() * STEPS_PER_SIZE + searched.len() * per_character)?;
+    match_pattern(pattern, &compiled, arguments, tracker)
 }
 
-fn matches<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
-    computed(Pattern::Matches, work, arguments)
+fn matches<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
+    computed(Pattern::Matches, tracker, arguments)
 }
 
-fn find<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
-    computed(Pattern::Find, work, arguments)
+fn find<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
+    computed(Pattern::Find, tracker, arguments)
 }
 
-fn find_all<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
-    computed(Pattern::FindAll, work, arguments)
+fn find_all<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
+    computed(Pattern::FindAll, tracker, arguments)
 }

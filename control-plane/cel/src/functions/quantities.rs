@@ -3,39 +3,39 @@
 use api_machinery::{Quantity, QuantityFormat};
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Library, Value};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "quantity",
-        Price::ReadFirst,
+        CostRule::ReadFirst,
         quantity,
         &["(string): quantity"],
     ),
     (
         "isQuantity",
-        Price::ReadFirst,
+        CostRule::ReadFirst,
         is_quantity,
         &["(string): bool"],
     ),
     (
         "sign",
-        Price::ONE,
+        CostRule::ONE,
         |_, value| about(value, |value| Ok(Value::Int(value.sign().into()))),
         &["(quantity): int"],
     ),
     (
         "isInteger",
-        Price::ONE,
+        CostRule::ONE,
         |_, value| about(value, |value| Ok(Value::Bool(integer(value).is_some()))),
         &["quantity.(): bool"],
     ),
     (
         "asInteger",
-        Price::ONE,
+        CostRule::ONE,
         |_, value| {
             about(value, |value| match integer(value) {
                 Some(whole) => Ok(Value::Int(whole)),
@@ -46,37 +46,37 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "asApproximateFloat",
-        Price::ONE,
+        CostRule::ONE,
         |_, value| about(value, |value| Ok(Value::Double(value.approximate()))),
         &["quantity.(): double"],
     ),
     (
         "add",
-        Price::ONE,
+        CostRule::ONE,
         |_, both| calculate(both, |a, b| a + b),
         CALCULATED,
     ),
     (
         "sub",
-        Price::ONE,
+        CostRule::ONE,
         |_, both| calculate(both, |a, b| a - b),
         CALCULATED,
     ),
     (
         "isGreaterThan",
-        Price::ONE,
+        CostRule::ONE,
         |_, both| Ok(Value::Bool(order(both)?.is_gt())),
         COMPARED,
     ),
     (
         "isLessThan",
-        Price::ONE,
+        CostRule::ONE,
         |_, both| Ok(Value::Bool(order(both)?.is_lt())),
         COMPARED,
     ),
     (
         "compareTo",
-        Price::ONE,
+        CostRule::ONE,
         |_, both| Ok(Value::Int(order(both)? as i64)),
         &["quantity.(quantity): int", "semver.(semver): int"],
     ),
@@ -85,23 +85,23 @@ pub(super) const ROWS: &[Row] = &[
 const CALCULATED: &[&str] = &["quantity.(quantity): quantity", "quantity.(int): quantity"];
 const COMPARED: &[&str] = &["quantity.(quantity): bool", "semver.(semver): bool"];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn made<'v>(quantity: Quantity) -> Value<'v> {
+fn owned<'v>(quantity: Quantity) -> Value<'v> {
     Value::Library(Library::Quantity(quantity.into()))
 }
 
-fn quantity<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn quantity<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
     match Quantity::parse(text) {
-        Ok(quantity) => Ok(made(quantity)),
+        Ok(quantity) => Ok(owned(quantity)),
         Err(error) => Err(error.to_string().into()),
     }
 }
 
-fn is_quantity<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_quantity<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text)] => Ok(Value::Bool(Quantity::parse(text).is_ok())),
         _ => Err(Error::no_such_overload()),
@@ -111,7 +111,7 @@ fn is_quantity<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
 fn about<'v>(
     arguments: &[Value<'v>],
     what: fn(Quantity) -> Result<Value<'static>, Error>,
-) -> Outcome<'v> {
+) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Quantity(quantity))] => what(**quantity),
         _ => Err(Error::no_such_overload()),
@@ -124,15 +124,18 @@ fn integer(quantity: Quantity) -> Option<i64> {
     (Quantity::from_integer(whole, quantity.format()) == quantity).then_some(whole)
 }
 
-fn calculate<'v>(arguments: &[Value<'v>], with: fn(Quantity, Quantity) -> Quantity) -> Outcome<'v> {
+fn calculate<'v>(
+    arguments: &[Value<'v>],
+    with: fn(Quantity, Quantity) -> Quantity,
+) -> EvalResult<'v> {
     match arguments {
         [
             Value::Library(Library::Quantity(a)),
             Value::Library(Library::Quantity(b)),
-        ] => Ok(made(with(**a, **b))),
+        ] => Ok(owned(with(**a, **b))),
         [Value::Library(Library::Quantity(a)), Value::Int(b)] => {
             let b = Quantity::from_integer(*b, QuantityFormat::DecimalExponent);
-            Ok(made(with(**a, b)))
+            Ok(owned(with(**a, b)))
         }
         _ => Err(Error::no_such_overload()),
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::types::{LibraryType, Type};
 
-/// One way to call a function. Letters have become parameters, numbered from zero.
+/// One overload of a function. Letters have become parameters, numbered from zero.
 pub(crate) struct Overload {
     /// Called on its first argument.
     pub(crate) is_member: bool,
@@ -44,7 +44,7 @@ impl Overload {
     }
 }
 
-/// Splits at the commas that lie in no parentheses.
+/// Splits at the commas outside of parentheses.
 fn parts(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let (mut depth, mut start) = (0, 0);

@@ -1,43 +1,53 @@
-//! Texts. Places in them are counted in characters.
+//! Strings. Positions in them are counted in characters.
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{List, Text, Value, characters};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "contains",
-        Price::Contains,
+        CostRule::Contains,
         contains,
         &["string.(string): bool"],
     ),
     (
         "startsWith",
-        Price::ReadArgument,
+        CostRule::ReadArgument,
         starts_with,
         &["string.(string): bool"],
     ),
     (
         "endsWith",
-        Price::ReadArgument,
+        CostRule::ReadArgument,
         ends_with,
         &["string.(string): bool"],
     ),
-    ("charAt", Price::ONE, char_at, &["string.(int): string"]),
-    ("lowerAscii", Price::Rewrite, lower, &["string.(): string"]),
-    ("upperAscii", Price::Rewrite, upper, &["string.(): string"]),
-    ("trim", Price::Rewrite, trim, &["string.(): string"]),
+    ("charAt", CostRule::ONE, char_at, &["string.(int): string"]),
+    (
+        "lowerAscii",
+        CostRule::Rewrite,
+        lower,
+        &["string.(): string"],
+    ),
+    (
+        "upperAscii",
+        CostRule::Rewrite,
+        upper,
+        &["string.(): string"],
+    ),
+    ("trim", CostRule::Rewrite, trim, &["string.(): string"]),
     (
         "substring",
-        Price::Rewrite,
+        CostRule::Rewrite,
         substring,
         &["string.(int): string", "string.(int, int): string"],
     ),
     (
         "replace",
-        Price::Replace,
+        CostRule::Replace,
         replace,
         &[
             "string.(string, string): string",
@@ -46,7 +56,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "split",
-        Price::Split,
+        CostRule::Split,
         split,
         &[
             "string.(string): list(string)",
@@ -55,36 +65,41 @@ pub(super) const ROWS: &[Row] = &[
     ),
     (
         "join",
-        Price::Join,
+        CostRule::Join,
         join,
         &["list(string).(): string", "list(string).(string): string"],
     ),
-    ("strings.quote", Price::Quote, quote, &["(string): string"]),
+    (
+        "strings.quote",
+        CostRule::Quote,
+        quote,
+        &["(string): string"],
+    ),
     (
         "jsonpatch.escapeKey",
-        Price::ReadFirst,
+        CostRule::ReadFirst,
         escape_key,
         &["(string): string"],
     ),
 ];
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn contains<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn contains<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text), Value::String(part)] => Ok(Value::Bool(text.contains(&**part))),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn starts_with<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn starts_with<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text), Value::String(part)] => Ok(Value::Bool(text.starts_with(&**part))),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn ends_with<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn ends_with<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text), Value::String(part)] => Ok(Value::Bool(text.ends_with(&**part))),
         _ => Err(Error::no_such_overload()),
@@ -97,15 +112,15 @@ fn byte_of(text: &str, index: i64) -> Option<usize> {
     if text.is_ascii() {
         return (index <= text.len()).then_some(index);
     }
-    let places = text.char_indices().map(|(byte, _)| byte);
-    places.chain([text.len()]).nth(index)
+    let positions = text.char_indices().map(|(byte, _)| byte);
+    positions.chain([text.len()]).nth(index)
 }
 
 fn out_of_range(index: i64) -> Error {
     format!("index out of range: {index}").into()
 }
 
-fn place(text: &str, index: i64) -> Result<usize, Error> {
+fn position(text: &str, index: i64) -> Result<usize, Error> {
     byte_of(text, index).ok_or_else(|| out_of_range(index))
 }
 
@@ -117,33 +132,33 @@ fn part<'v>(text: &Text<'v>, range: std::ops::Range<usize>) -> Value<'v> {
     }
 }
 
-fn char_at<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn char_at<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text), Value::Int(index)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.step(text.len() / 8)?;
-    let start = place(text, *index)?;
+    tracker.step(text.len() / 8)?;
+    let start = position(text, *index)?;
     let length = text[start..].chars().next().map_or(0, char::len_utf8);
     Ok(part(text, start..start + length))
 }
 
-fn lower<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn lower<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(text.len())?;
+    tracker.text(text.len())?;
     Ok(Value::text(text.to_ascii_lowercase()))
 }
 
-fn upper<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn upper<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(text.len())?;
+    tracker.text(text.len())?;
     Ok(Value::text(text.to_ascii_uppercase()))
 }
 
-fn trim<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn trim<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -151,24 +166,24 @@ fn trim<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(part(text, start..start + text.trim().len()))
 }
 
-fn substring<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn substring<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (text, start, end) = match arguments {
         [Value::String(text), Value::Int(start)] => (text, *start, None),
         [Value::String(text), Value::Int(start), Value::Int(end)] => (text, *start, Some(*end)),
         _ => return Err(Error::no_such_overload()),
     };
-    work.text(text.len())?;
+    tracker.text(text.len())?;
     if let Some(end) = end
         && start > end
     {
         return Err(format!("invalid substring range. start: {start}, end: {end}").into());
     }
-    let first = place(text, start)?;
-    let last = end.map_or(Ok(text.len()), |end| place(text, end))?;
+    let first = position(text, start)?;
+    let last = end.map_or(Ok(text.len()), |end| position(text, end))?;
     Ok(part(text, first..last))
 }
 
-/// `indexOf`: the first place at or behind `from`.
+/// `indexOf`: the first position at or behind `from`.
 pub(super) fn index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> {
     if part.is_empty() {
         return Ok(from);
@@ -185,7 +200,7 @@ pub(super) fn index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> 
     })
 }
 
-/// `lastIndexOf`: the last place at or before `from`.
+/// `lastIndexOf`: the last position at or before `from`.
 pub(super) fn last_index_of(text: &str, part: &str, from: Option<i64>) -> Result<i64, Error> {
     let length = characters(text) as i64;
     if part.is_empty() {
@@ -211,7 +226,7 @@ pub(super) fn last_index_of(text: &str, part: &str, from: Option<i64>) -> Result
     })
 }
 
-fn replace<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn replace<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (text, old, new, count) = match arguments {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, -1),
         [
@@ -224,11 +239,11 @@ fn replace<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     };
     let most = usize::try_from(count).unwrap_or(usize::MAX);
     let found = text.matches(&**old).take(most).count();
-    work.text(text.len() + found.saturating_mul(new.len()))?;
+    tracker.text(text.len() + found.saturating_mul(new.len()))?;
     Ok(Value::text(text.replacen(&**old, new, most)))
 }
 
-fn split<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn split<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (text, separator, count) = match arguments {
         [Value::String(text), Value::String(separator)] => (text, separator, -1),
         [
@@ -257,7 +272,7 @@ fn split<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
                 None => break,
             },
         };
-        work.step(4)?;
+        tracker.step(4)?;
         values.push(part(text, start..end));
         start = next;
     }
@@ -267,7 +282,7 @@ fn split<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::list(values))
 }
 
-fn join<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn join<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (list, separator): (&List<'v>, &str) = match arguments {
         [Value::List(list)] => (list, ""),
         [Value::List(list), Value::String(separator)] => (list, separator),
@@ -280,7 +295,7 @@ fn join<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
             let shown = crate::value::display(&value).unwrap_or_default();
             return Err(format!("join: invalid input: {shown}").into());
         };
-        work.text(joined.len() + separator.len() + text.len())?;
+        tracker.text(joined.len() + separator.len() + text.len())?;
         if index > 0 {
             joined.push_str(separator);
         }
@@ -289,11 +304,11 @@ fn join<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::text(joined))
 }
 
-fn quote<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn quote<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(text.len() * 2)?;
+    tracker.text(text.len() * 2)?;
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
     for character in text.chars() {
@@ -314,10 +329,10 @@ fn quote<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     Ok(Value::text(quoted))
 }
 
-fn escape_key<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn escape_key<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(key)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(key.len() * 2)?;
+    tracker.text(key.len() * 2)?;
     Ok(Value::text(key.replace('~', "~0").replace('/', "~1")))
 }

@@ -1,22 +1,32 @@
 //! Parts of timestamps and durations: `getFullYear`, `getHours('Europe/Berlin')`.
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::Value;
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
-    ("getFullYear", Price::ONE, part::<YEAR>, OF_TIMES),
-    ("getMonth", Price::ONE, part::<MONTH>, OF_TIMES),
-    ("getDayOfYear", Price::ONE, part::<DAY_OF_YEAR>, OF_TIMES),
-    ("getDayOfMonth", Price::ONE, part::<DAY_OF_MONTH>, OF_TIMES),
-    ("getDate", Price::ONE, part::<DATE>, OF_TIMES),
-    ("getDayOfWeek", Price::ONE, part::<DAY_OF_WEEK>, OF_TIMES),
-    ("getHours", Price::ONE, part::<HOURS>, OF_BOTH),
-    ("getMinutes", Price::ONE, part::<MINUTES>, OF_BOTH),
-    ("getSeconds", Price::ONE, part::<SECONDS>, OF_BOTH),
-    ("getMilliseconds", Price::ONE, part::<MILLISECONDS>, OF_BOTH),
+    ("getFullYear", CostRule::ONE, part::<YEAR>, OF_TIMES),
+    ("getMonth", CostRule::ONE, part::<MONTH>, OF_TIMES),
+    ("getDayOfYear", CostRule::ONE, part::<DAY_OF_YEAR>, OF_TIMES),
+    (
+        "getDayOfMonth",
+        CostRule::ONE,
+        part::<DAY_OF_MONTH>,
+        OF_TIMES,
+    ),
+    ("getDate", CostRule::ONE, part::<DATE>, OF_TIMES),
+    ("getDayOfWeek", CostRule::ONE, part::<DAY_OF_WEEK>, OF_TIMES),
+    ("getHours", CostRule::ONE, part::<HOURS>, OF_BOTH),
+    ("getMinutes", CostRule::ONE, part::<MINUTES>, OF_BOTH),
+    ("getSeconds", CostRule::ONE, part::<SECONDS>, OF_BOTH),
+    (
+        "getMilliseconds",
+        CostRule::ONE,
+        part::<MILLISECONDS>,
+        OF_BOTH,
+    ),
 ];
 
 const OF_TIMES: &[&str] = &["timestamp.(): int", "timestamp.(string): int"];
@@ -37,7 +47,10 @@ const MINUTES: u8 = 7;
 const SECONDS: u8 = 8;
 const MILLISECONDS: u8 = 9;
 
-fn part<'v, const PART: u8>(_: &mut Work, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
+fn part<'v, const PART: u8>(
+    _: &mut CostTracker,
+    arguments: &[Value<'v>],
+) -> Result<Value<'v>, Error> {
     let (time, zone) = match arguments {
         [Value::Duration(length)] => {
             let unit = match PART {

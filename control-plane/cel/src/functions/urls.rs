@@ -6,47 +6,47 @@ use api_machinery::go_quote;
 use indexmap::IndexMap;
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
-use crate::value::{Key, Library, MadeMap, Value};
-use crate::work::Work;
+use crate::value::{Key, Library, OwnedMap, Value};
 
 pub(super) const ROWS: &[Row] = &[
-    ("url", Price::ReadFirst, url, &["(string): url"]),
-    ("isURL", Price::ONE, is_url, &["(string): bool"]),
+    ("url", CostRule::ReadFirst, url, &["(string): url"]),
+    ("isURL", CostRule::ONE, is_url, &["(string): bool"]),
     (
         "getScheme",
-        Price::ONE,
+        CostRule::ONE,
         |_, url| part(url, |url| url.scheme.clone()),
         TEXT,
     ),
     (
         "getHost",
-        Price::ONE,
+        CostRule::ONE,
         |_, url| part(url, |url| url.host.clone()),
         TEXT,
     ),
     (
         "getHostname",
-        Price::ONE,
+        CostRule::ONE,
         |_, url| part(url, |url| url.name_and_port().0.to_owned()),
         TEXT,
     ),
     (
         "getPort",
-        Price::ONE,
+        CostRule::ONE,
         |_, url| part(url, |url| url.name_and_port().1.to_owned()),
         TEXT,
     ),
     (
         "getEscapedPath",
-        Price::ONE,
+        CostRule::ONE,
         |_, url| part(url, Url::escaped_path),
         TEXT,
     ),
     (
         "getQuery",
-        Price::ONE,
+        CostRule::ONE,
         get_query,
         &["url.(): map(string, list(string))"],
     ),
@@ -54,7 +54,7 @@ pub(super) const ROWS: &[Row] = &[
 
 const TEXT: &[&str] = &["url.(): string"];
 
-/// A URL's parts, decoded but for the query.
+/// A URL's parts, decoded except for the query.
 #[derive(Clone, Debug, Default)]
 pub struct Url {
     scheme: String,
@@ -245,41 +245,41 @@ impl fmt::Display for Url {
     }
 }
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
-fn url<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn url<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(text.len())?;
+    tracker.text(text.len())?;
     match Url::parse(text) {
         Ok(url) => Ok(Value::Library(Library::Url(url.into()))),
         Err(why) => Err(format!("URL parse error during conversion from string: {why}").into()),
     }
 }
 
-fn is_url<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_url<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    work.text(text.len())?;
+    tracker.text(text.len())?;
     Ok(Value::Bool(Url::parse(text).is_ok()))
 }
 
-fn part<'v>(arguments: &[Value<'v>], part: fn(&Url) -> String) -> Outcome<'v> {
+fn part<'v>(arguments: &[Value<'v>], part: fn(&Url) -> String) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Url(url))] => Ok(Value::text(part(url))),
         _ => Err(Error::no_such_overload()),
     }
 }
 
-fn get_query<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn get_query<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let [Value::Library(Library::Url(url))] = arguments else {
         return Err(Error::no_such_overload());
     };
     let mut found: IndexMap<String, Vec<Value<'v>>> = IndexMap::new();
     let query = url.query.as_deref().unwrap_or_default();
-    work.step(query.len())?;
+    tracker.step(query.len())?;
     for pair in query
         .split('&')
         .filter(|pair| !pair.is_empty() && !pair.contains(';'))
@@ -291,7 +291,7 @@ fn get_query<'v>(work: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
     }
     let entries = found.into_iter();
     let entries = entries.map(|(key, values)| (Key::String(key.into()), Value::list(values)));
-    Ok(Value::Map(entries.collect::<MadeMap<'_>>().into()))
+    Ok(Value::Map(entries.collect::<OwnedMap<'_>>().into()))
 }
 
 #[cfg(test)]

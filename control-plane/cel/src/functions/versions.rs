@@ -6,27 +6,42 @@ use std::fmt;
 use api_machinery::go_quote;
 
 use super::Row;
+use crate::cost::CostRule;
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::price::Price;
 use crate::value::{Library, Value};
-use crate::work::Work;
 
 pub(super) const ROWS: &[Row] = &[
     (
         "semver",
-        Price::ReadFirst,
+        CostRule::ReadFirst,
         semver,
         &["(string): semver", "(string, bool): semver"],
     ),
     (
         "isSemver",
-        Price::ReadFirst,
+        CostRule::ReadFirst,
         is_semver,
         &["(string): bool", "(string, bool): bool"],
     ),
-    ("major", Price::ONE, |_, version| number(version, 0), NUMBER),
-    ("minor", Price::ONE, |_, version| number(version, 1), NUMBER),
-    ("patch", Price::ONE, |_, version| number(version, 2), NUMBER),
+    (
+        "major",
+        CostRule::ONE,
+        |_, version| number(version, 0),
+        NUMBER,
+    ),
+    (
+        "minor",
+        CostRule::ONE,
+        |_, version| number(version, 1),
+        NUMBER,
+    ),
+    (
+        "patch",
+        CostRule::ONE,
+        |_, version| number(version, 2),
+        NUMBER,
+    ),
 ];
 
 const NUMBER: &[&str] = &["semver.(): int"];
@@ -180,7 +195,7 @@ impl fmt::Display for Semver {
     }
 }
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
 fn read(arguments: &[Value<'_>]) -> Result<Result<Semver, String>, Error> {
     match arguments {
@@ -192,18 +207,20 @@ fn read(arguments: &[Value<'_>]) -> Result<Result<Semver, String>, Error> {
     }
 }
 
-fn semver<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn semver<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let version = read(arguments)??;
     Ok(Value::Library(Library::Semver(version.into())))
 }
 
-fn is_semver<'v>(_: &mut Work, arguments: &[Value<'v>]) -> Outcome<'v> {
+fn is_semver<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     Ok(Value::Bool(read(arguments)?.is_ok()))
 }
 
-fn number<'v>(arguments: &[Value<'v>], place: usize) -> Outcome<'v> {
+fn number<'v>(arguments: &[Value<'v>], position: usize) -> EvalResult<'v> {
     match arguments {
-        [Value::Library(Library::Semver(version))] => Ok(Value::Int(version.numbers[place] as i64)),
+        [Value::Library(Library::Semver(version))] => {
+            Ok(Value::Int(version.numbers[position] as i64))
+        }
         _ => Err(Error::no_such_overload()),
     }
 }
@@ -227,11 +244,11 @@ mod tests {
             "1.10.0",
         ];
         let read = |text| Semver::parse(text).expect("is a version");
-        for (place, one) in ordered.iter().enumerate() {
-            for (other_place, other) in ordered.iter().enumerate() {
+        for (position, one) in ordered.iter().enumerate() {
+            for (other_position, other) in ordered.iter().enumerate() {
                 assert_eq!(
                     read(one).cmp(&read(other)),
-                    place.cmp(&other_place),
+                    position.cmp(&other_position),
                     "{one} {other}"
                 );
             }

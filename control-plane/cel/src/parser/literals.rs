@@ -42,11 +42,11 @@ impl Parser<'_, '_> {
         let kind = match value {
             Ok(value) => Kind::Literal(value),
             Err(why) => {
-                self.source.report(Some(first.place), why);
+                self.source.report(Some(first.position), why);
                 Kind::Missing
             }
         };
-        Some(self.node(first.place, 0, kind))
+        Some(self.node(first.position, 0, kind))
     }
 }
 
@@ -68,7 +68,7 @@ fn uint(text: &str) -> Option<u64> {
 
 /// The bytes of a quoted text. In bytes, `\xff` is one byte; in texts it is a character.
 fn unescape(quoted: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
-    const WRONG: &str = "unable to unescape string";
+    const UNESCAPE_ERROR: &str = "unable to unescape string";
     let quoted = quoted.replace("\r\n", "\n").replace('\r', "\n");
     let (raw, quoted) = match quoted.strip_prefix(['r', 'R']) {
         Some(rest) => (true, rest),
@@ -111,16 +111,16 @@ fn unescape(quoted: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
             'u' if !bytes => (1, 4, 16),
             'U' if !bytes => (1, 8, 16),
             '0'..='3' => (0, 3, 8),
-            _ => return Err(WRONG),
+            _ => return Err(UNESCAPE_ERROR),
         };
-        let digits = rest.get(skip..skip + count).ok_or(WRONG)?;
+        let digits = rest.get(skip..skip + count).ok_or(UNESCAPE_ERROR)?;
         if !digits.chars().all(|digit| digit.is_digit(base)) {
             return Err(match base {
                 8 => "unable to unescape octal sequence in string",
-                _ => WRONG,
+                _ => UNESCAPE_ERROR,
             });
         }
-        let code = u32::from_str_radix(digits, base).map_err(|_| WRONG)?;
+        let code = u32::from_str_radix(digits, base).map_err(|_| UNESCAPE_ERROR)?;
         if bytes {
             plain.push(code as u8);
         } else {

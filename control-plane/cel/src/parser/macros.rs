@@ -52,9 +52,9 @@ impl Parser<'_, '_> {
         if let [first, second] = &names[..]
             && first == second
         {
-            let place = self.places[arguments[1].id as usize];
+            let position = self.positions[arguments[1].id as usize];
             let message = format!("duplicate variable name: {first}");
-            self.source.report(Some(place), message);
+            self.source.report(Some(position), message);
             return Kind::Missing;
         }
         let second = if two { names.pop() } else { None };
@@ -69,17 +69,18 @@ impl Parser<'_, '_> {
     }
 
     fn variable(&mut self, name: &Expression) -> Option<String> {
-        let place = Some(self.places[name.id as usize]);
+        let position = Some(self.positions[name.id as usize]);
         match &name.kind {
             Kind::Name(name) if name == "__result__" => {
                 let message = "iteration variable overwrites accumulator variable";
-                self.source.report(place, message);
+                self.source.report(position, message);
                 None
             }
             Kind::Name(name) => Some(name.clone()),
             Kind::Missing => None,
             _ => {
-                self.source.report(place, "argument is not an identifier");
+                self.source
+                    .report(position, "argument is not an identifier");
                 None
             }
         }
@@ -94,9 +95,9 @@ impl Parser<'_, '_> {
             } => Kind::Has { operand, field },
             Kind::Missing => Kind::Missing,
             _ => {
-                let place = self.places[argument.id as usize];
+                let position = self.positions[argument.id as usize];
                 self.source
-                    .report(Some(place), "invalid argument to has() macro");
+                    .report(Some(position), "invalid argument to has() macro");
                 Kind::Missing
             }
         }
@@ -118,12 +119,12 @@ impl Parser<'_, '_> {
                 None => return Kind::Missing,
             },
             _ => {
-                let place = self.places[name.id as usize];
+                let position = self.positions[name.id as usize];
                 let message = match kind {
                     BindKind::Let => "cel.bind() variable names must be simple identifiers".into(),
                     _ => format!("{function}() variable name must be a simple identifier"),
                 };
-                self.source.report(Some(place), message);
+                self.source.report(Some(position), message);
                 return Kind::Missing;
             }
         };

@@ -1,36 +1,36 @@
 //! Macros that go through lists and maps. Costs are those of what upstream expands them to.
 
-use super::run::{Machine, condition};
+use super::run::{Interpreter, condition};
 use super::{FoldNode, Node};
 use crate::ast::FoldKind;
+use crate::cost::{NEW_LIST, NEW_MAP};
 use crate::error::Error;
-use crate::price::{NEW_LIST, NEW_MAP};
-use crate::value::{Key, MadeMap, Value, display, type_name};
+use crate::value::{Key, OwnedMap, Value, display, type_name};
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
 /// What has come together so far.
-enum Gathered<'v> {
+enum Accumulator<'v> {
     /// `all`, `exists`: an error that a later element may make up for.
     Quantifier(Option<Error>),
     Count(u64),
     List(Vec<Value<'v>>),
-    Map(MadeMap<'v>),
+    Map(OwnedMap<'v>),
 }
 
-impl<'v> Machine<'_, 'v> {
-    pub(super) fn fold(&mut self, node: &'v FoldNode) -> Outcome<'v> {
+impl<'v> Interpreter<'_, 'v> {
+    pub(super) fn fold(&mut self, node: &'v FoldNode) -> EvalResult<'v> {
         let range = self.run(&node.range)?;
         let mut gathered = match node.kind {
-            FoldKind::All | FoldKind::Exists => Gathered::Quantifier(None),
-            FoldKind::ExistsOne => Gathered::Count(0),
-            FoldKind::List | FoldKind::Filter => Gathered::List(Vec::new()),
-            FoldKind::Map | FoldKind::Entries => Gathered::Map(MadeMap::new()),
+            FoldKind::All | FoldKind::Exists => Accumulator::Quantifier(None),
+            FoldKind::ExistsOne => Accumulator::Count(0),
+            FoldKind::List | FoldKind::Filter => Accumulator::List(Vec::new()),
+            FoldKind::Map | FoldKind::Entries => Accumulator::Map(OwnedMap::new()),
         };
-        self.work.spend(match gathered {
-            Gathered::List(_) => NEW_LIST + 1,
-            Gathered::Map(_) => NEW_MAP + 1,
-            Gathered::Quantifier(_) | Gathered::Count(_) => 1,
+        self.tracker.spend(match gathered {
+            Accumulator::List(_) => NEW_LIST + 1,
+            Accumulator::Map(_) => NEW_MAP + 1,
+            Accumulator::Quantifier(_) | Accumulator::Count(_) => 1,
         })?;
         let decided = match &range {
             Value::List(list) => {
@@ -67,24 +67,24 @@ impl<'v> Machine<'_, 'v> {
             return Ok(Value::Bool(value));
         }
         match gathered {
-            Gathered::Quantifier(Some(error)) => Err(error),
-            Gathered::Quantifier(None) => Ok(Value::Bool(node.kind == FoldKind::All)),
-            Gathered::Count(count) => Ok(Value::Bool(count == 1)),
-            Gathered::List(values) => Ok(Value::list(values)),
-            Gathered::Map(entries) => Ok(Value::Map(entries.into())),
+            Accumulator::Quantifier(Some(error)) => Err(error),
+            Accumulator::Quantifier(None) => Ok(Value::Bool(node.kind == FoldKind::All)),
+            Accumulator::Count(count) => Ok(Value::Bool(count == 1)),
+            Accumulator::List(values) => Ok(Value::list(values)),
+            Accumulator::Map(entries) => Ok(Value::Map(entries.into())),
         }
     }
 
-    /// Takes one element in. Gives the answer where no more elements are needed for it.
+    /// Takes one element in. Gives the result where no more elements are needed for it.
     fn element(
         &mut self,
         node: &'v FoldNode,
         key: Value<'v>,
         value: Value<'v>,
         is_list: bool,
-        gathered: &mut Gathered<'v>,
+        gathered: &mut Accumulator<'v>,
     ) -> Result<Option<bool>, Error> {
-        self.work.step(4)?;
+        self.tracker.step(4)?;
         let before = self.locals.len();
         if node.two {
             self.locals.push(key.clone());
@@ -101,47 +101,47 @@ impl<'v> Machine<'_, 'v> {
         &mut self,
         node: &'v FoldNode,
         key: &Value<'v>,
-        gathered: &mut Gathered<'v>,
+        gathered: &mut Accumulator<'v>,
     ) -> Result<Option<bool>, Error> {
         if let Some(filter) = &node.filter
             && !condition(self.run(filter))??
         {
-            self.work.spend(1)?;
+            self.tracker.spend(1)?;
             return Ok(None);
         }
         let result = self.run(&node.step);
         match gathered {
-            Gathered::Quantifier(wrong) => {
+            Accumulator::Quantifier(wrong) => {
                 let all = node.kind == FoldKind::All;
-                self.work.spend(if all { 3 } else { 4 })?;
+                self.tracker.spend(if all { 3 } else { 4 })?;
                 match condition(result)? {
                     Ok(value) if value != all => return Ok(Some(value)),
                     Ok(_) => {}
                     Err(error) => *wrong = wrong.take().or(Some(error)),
                 }
             }
-            Gathered::Count(count) => {
+            Accumulator::Count(count) => {
                 let counts = condition(result)??;
-                self.work.spend(1 + u64::from(counts))?;
+                self.tracker.spend(1 + u64::from(counts))?;
                 *count += u64::from(counts);
             }
-            Gathered::List(values) if node.kind == FoldKind::Filter => {
+            Accumulator::List(values) if node.kind == FoldKind::Filter => {
                 let kept = condition(result)??;
-                self.work.spend(if kept { NEW_LIST + 3 } else { 1 })?;
+                self.tracker.spend(if kept { NEW_LIST + 3 } else { 1 })?;
                 if kept {
                     values.push(self.locals.last().expect("the element has a name").clone());
                 }
             }
-            Gathered::List(values) => {
+            Accumulator::List(values) => {
                 values.push(result?);
-                self.work.spend(NEW_LIST + 2)?;
+                self.tracker.spend(NEW_LIST + 2)?;
             }
-            Gathered::Map(entries) => {
-                self.work.spend(3)?;
+            Accumulator::Map(entries) => {
+                self.tracker.spend(3)?;
                 match (node.kind, result?) {
                     (FoldKind::Entries, Value::Map(new)) => {
                         for key in new.keys() {
-                            self.work.step(1)?;
+                            self.tracker.step(1)?;
                             let value = new.get(&key)?.unwrap_or(Value::Null);
                             insert(entries, &key, value)?;
                         }
@@ -155,7 +155,7 @@ impl<'v> Machine<'_, 'v> {
     }
 
     /// The keys that a list is sorted by: the body's value for each item.
-    pub(super) fn sort_keys(&mut self, list: &Value<'v>, body: &'v Node) -> Outcome<'v> {
+    pub(super) fn sort_keys(&mut self, list: &Value<'v>, body: &'v Node) -> EvalResult<'v> {
         let Value::List(list) = list else {
             return Err(Error::no_such_overload());
         };
@@ -165,18 +165,18 @@ impl<'v> Machine<'_, 'v> {
             let key = self.run(body);
             self.locals.pop();
             keys.push(key?);
-            self.work.spend(NEW_LIST + 2)?;
+            self.tracker.spend(NEW_LIST + 2)?;
         }
         Ok(Value::list(keys))
     }
 }
 
-fn insert<'v>(entries: &mut MadeMap<'v>, key: &Value<'v>, value: Value<'v>) -> Result<(), Error> {
-    let place = Key::of(key).ok_or("unsupported key type")?;
-    if entries.contains_key(&place) {
+fn insert<'v>(entries: &mut OwnedMap<'v>, key: &Value<'v>, value: Value<'v>) -> Result<(), Error> {
+    let position = Key::of(key).ok_or("unsupported key type")?;
+    if entries.contains_key(&position) {
         let key = display(key)?;
         return Err(format!("insert failed: key {key} already exists").into());
     }
-    entries.insert(place, value);
+    entries.insert(position, value);
     Ok(())
 }

@@ -3,17 +3,17 @@
 use super::{BindNode, CallNode, FoldNode, MatchNode, MessageNode, Node};
 use crate::activation::LIMIT_PER_EVALUATION;
 use crate::ast::{Expression, Fold, Kind};
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::functions::{Pattern, compile_pattern, function, is_conversion, type_of_name};
-use crate::value::{Key, MadeMap, Value};
-use crate::work::Work;
+use crate::value::{Key, OwnedMap, Value};
 
 pub(super) fn plan(expression: &Expression) -> Result<Node, Error> {
     Planner { locals: Vec::new() }.plan(expression)
 }
 
 struct Planner<'e> {
-    /// Names that macros give; a value's place on the stack is that of its name here.
+    /// Names that macros give; a value's position on the stack is that of its name here.
     locals: Vec<&'e str>,
 }
 
@@ -104,8 +104,8 @@ impl<'e> Planner<'e> {
     }
 
     fn name(&self, name: &str) -> Node {
-        if let Some(place) = self.locals.iter().rposition(|local| *local == name) {
-            return Node::Local(place);
+        if let Some(position) = self.locals.iter().rposition(|local| *local == name) {
+            return Node::Local(position);
         }
         // Type names are values. Variables of the same name hide them, and none of them is named so.
         match type_of_name(name) {
@@ -165,15 +165,15 @@ impl<'e> Planner<'e> {
         if is_conversion(name)
             && let [Node::Constant(value)] = &*arguments
         {
-            let mut work = Work::new(LIMIT_PER_EVALUATION);
+            let mut tracker = CostTracker::new(LIMIT_PER_EVALUATION);
             return Ok(Node::Constant((function.call)(
-                &mut work,
+                &mut tracker,
                 std::slice::from_ref(value),
             )?));
         }
         Ok(Node::Call(Box::new(CallNode {
             call: function.call,
-            price: function.price,
+            cost_rule: function.cost_rule,
             arguments,
         })))
     }
@@ -203,7 +203,7 @@ fn map(entries: Vec<(Node, Node, bool)>) -> Node {
     match entries
         .iter()
         .map(constant)
-        .collect::<Option<MadeMap<'static>>>()
+        .collect::<Option<OwnedMap<'static>>>()
     {
         Some(entries) => Node::Constant(Value::Map(entries.into())),
         None => Node::Map(entries.into()),

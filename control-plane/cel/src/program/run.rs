@@ -7,39 +7,39 @@ use smallvec::SmallVec;
 use super::{BindNode, CallNode, Node};
 use crate::activation::{Activation, Budget};
 use crate::ast::BindKind;
+use crate::cost::{CostRule, NEW_LIST, NEW_MAP, NEW_MESSAGE, cost_rule};
+use crate::cost_tracker::CostTracker;
 use crate::error::{Error, ErrorKind};
 use crate::functions::{function, index, match_pattern, optional_index};
-use crate::price::{NEW_LIST, NEW_MAP, NEW_MESSAGE, Price, price};
-use crate::value::{Key, MadeMap, Message, Value, depth_around, no_such_key};
-use crate::work::Work;
+use crate::value::{Key, Message, OwnedMap, Value, depth_around, no_such_key};
 
 /// Bytes of the stack that an evaluation may take, variables of policies included: half of what a thread has.
 const MAX_STACK: usize = 1 << 20;
 /// Values within each other. Comparing and dropping them takes stack, too.
 const MAX_DEPTH: u32 = 300;
 
-pub(super) struct Machine<'a, 'v> {
+pub(super) struct Interpreter<'a, 'v> {
     pub(super) activation: &'a Activation<'v>,
     pub(super) locals: Vec<Value<'v>>,
     /// Where the stack was when the evaluation began.
     pub(super) base: usize,
-    pub(super) work: Work,
+    pub(super) tracker: CostTracker,
     pub(super) budget: &'a mut Budget,
 }
 
-type Outcome<'v> = Result<Value<'v>, Error>;
+type EvalResult<'v> = Result<Value<'v>, Error>;
 
 /// About where the stack ends now.
 #[inline]
-pub(super) fn stack_place() -> usize {
+pub(super) fn stack_address() -> usize {
     let here = 0_u8;
     std::ptr::from_ref(&here).addr()
 }
 
-impl<'v> Machine<'_, 'v> {
-    pub(super) fn run(&mut self, node: &'v Node) -> Outcome<'v> {
+impl<'v> Interpreter<'_, 'v> {
+    pub(super) fn run(&mut self, node: &'v Node) -> EvalResult<'v> {
         let too_deep = || Error::new(ErrorKind::Cost, "the expression is too deep");
-        if stack_place().abs_diff(self.base) > MAX_STACK {
+        if stack_address().abs_diff(self.base) > MAX_STACK {
             return Err(too_deep());
         }
         let value = self.step(node)?;
@@ -49,25 +49,25 @@ impl<'v> Machine<'_, 'v> {
         Ok(value)
     }
 
-    fn step(&mut self, node: &'v Node) -> Outcome<'v> {
+    fn step(&mut self, node: &'v Node) -> EvalResult<'v> {
         match node {
             Node::Constant(value) => Ok(value.clone()),
             Node::Variable(name) => {
-                self.work.spend(1)?;
+                self.tracker.spend(1)?;
                 self.activation.get(name)
             }
-            Node::Local(place) => {
-                self.work.spend(1)?;
-                Ok(self.locals[*place].clone())
+            Node::Local(position) => {
+                self.tracker.spend(1)?;
+                Ok(self.locals[*position].clone())
             }
             Node::Select(operand, field) => {
                 let operand = self.run(operand)?;
-                self.work.spend(1)?;
+                self.tracker.spend(1)?;
                 self.select(&operand, field)
             }
             Node::OptionalSelect(operand, field) => {
                 let operand = self.run(operand)?;
-                self.work.spend(1)?;
+                self.tracker.spend(1)?;
                 if let Value::Variables = operand {
                     return match self.activation.has_composed(field) {
                         true => Ok(Value::optional(Some(self.select(&operand, field)?))),
@@ -84,9 +84,9 @@ impl<'v> Machine<'_, 'v> {
             Node::Match(node) => {
                 let arguments = self.all(&node.arguments)?;
                 let result =
-                    match_pattern(node.pattern, &node.compiled, &arguments, &mut self.work)?;
-                let cost = price(Price::Match, &arguments, &result, &mut self.work)?;
-                self.work.spend(cost)?;
+                    match_pattern(node.pattern, &node.compiled, &arguments, &mut self.tracker)?;
+                let cost = cost_rule(CostRule::Match, &arguments, &result, &mut self.tracker)?;
+                self.tracker.spend(cost)?;
                 Ok(result)
             }
             Node::Otherwise { parts, unwrap } => match self.run(&parts[0])? {
@@ -104,7 +104,7 @@ impl<'v> Machine<'_, 'v> {
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
             Node::Message(message) => {
-                self.work.spend(NEW_MESSAGE)?;
+                self.tracker.spend(NEW_MESSAGE)?;
                 let mut fields = Vec::with_capacity(message.fields.len());
                 for (name, value, optional) in &message.fields {
                     if let Some(value) = self.unless_none(value, *optional)? {
@@ -122,7 +122,7 @@ impl<'v> Machine<'_, 'v> {
         }
     }
 
-    fn select(&mut self, operand: &Value<'v>, field: &'v str) -> Outcome<'v> {
+    fn select(&mut self, operand: &Value<'v>, field: &'v str) -> EvalResult<'v> {
         match operand {
             Value::Map(map) => map
                 .field(field)?
@@ -146,16 +146,16 @@ impl<'v> Machine<'_, 'v> {
         nodes.iter().map(|node| self.run(node)).collect()
     }
 
-    fn call(&mut self, node: &'v CallNode) -> Outcome<'v> {
+    fn call(&mut self, node: &'v CallNode) -> EvalResult<'v> {
         let arguments = self.all(&node.arguments)?;
-        let result = (node.call)(&mut self.work, &arguments)?;
-        let cost = price(node.price, &arguments, &result, &mut self.work)?;
-        self.work.spend(cost)?;
+        let result = (node.call)(&mut self.tracker, &arguments)?;
+        let cost = cost_rule(node.cost_rule, &arguments, &result, &mut self.tracker)?;
+        self.tracker.spend(cost)?;
         Ok(result)
     }
 
     /// `&&` and `||`. One term that decides makes up for errors in others, whichever comes first.
-    fn logic(&mut self, all: bool, terms: &'v [Node]) -> Outcome<'v> {
+    fn logic(&mut self, all: bool, terms: &'v [Node]) -> EvalResult<'v> {
         let mut wrong = None;
         for term in terms {
             match condition(self.run(term))? {
@@ -176,8 +176,8 @@ impl<'v> Machine<'_, 'v> {
         }
     }
 
-    fn list(&mut self, items: &'v [(Node, bool)]) -> Outcome<'v> {
-        self.work.spend(NEW_LIST)?;
+    fn list(&mut self, items: &'v [(Node, bool)]) -> EvalResult<'v> {
+        self.tracker.spend(NEW_LIST)?;
         let mut values = Vec::with_capacity(items.len());
         for (item, optional) in items {
             values.extend(self.unless_none(item, *optional)?);
@@ -185,30 +185,30 @@ impl<'v> Machine<'_, 'v> {
         Ok(Value::list(values))
     }
 
-    fn map(&mut self, entries: &'v [(Node, Node, bool)]) -> Outcome<'v> {
-        self.work.spend(NEW_MAP)?;
-        let mut made = MadeMap::with_capacity(entries.len());
+    fn map(&mut self, entries: &'v [(Node, Node, bool)]) -> EvalResult<'v> {
+        self.tracker.spend(NEW_MAP)?;
+        let mut owned = OwnedMap::with_capacity(entries.len());
         for (key, value, optional) in entries {
             let key = self.run(key)?;
             let value = self.unless_none(value, *optional)?;
             let key = Key::of(&key).ok_or("unsupported key type")?;
             if let Some(value) = value {
-                made.insert(key, value);
+                owned.insert(key, value);
             }
         }
-        Ok(Value::Map(made.into()))
+        Ok(Value::Map(owned.into()))
     }
 
-    fn bind(&mut self, node: &'v BindNode) -> Outcome<'v> {
+    fn bind(&mut self, node: &'v BindNode) -> EvalResult<'v> {
         let target = self.run(&node.target)?;
-        self.work.spend(NEW_LIST)?;
+        self.tracker.spend(NEW_LIST)?;
         if node.kind == BindKind::Sort {
             let keys = self.sort_keys(&target, &node.body)?;
             let sort = function("@sortByAssociatedKeys", false).expect("it is in the table");
             let arguments = [target, keys];
-            let sorted = (sort.call)(&mut self.work, &arguments)?;
-            let cost = price(sort.price, &arguments, &sorted, &mut self.work)?;
-            self.work.spend(cost)?;
+            let sorted = (sort.call)(&mut self.tracker, &arguments)?;
+            let cost = cost_rule(sort.cost_rule, &arguments, &sorted, &mut self.tracker)?;
+            self.tracker.spend(cost)?;
             return Ok(sorted);
         }
         let value = match target {
@@ -228,7 +228,7 @@ impl<'v> Machine<'_, 'v> {
 }
 
 /// A condition's value. What it costs too much to know is an error that nothing makes up for.
-pub(super) fn condition(result: Outcome<'_>) -> Result<Result<bool, Error>, Error> {
+pub(super) fn condition(result: EvalResult<'_>) -> Result<Result<bool, Error>, Error> {
     match result {
         Ok(Value::Bool(value)) => Ok(Ok(value)),
         Ok(_) => Ok(Err(Error::no_such_overload())),

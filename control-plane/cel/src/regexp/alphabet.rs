@@ -1,4 +1,4 @@
-//! Shrinks Unicode to the characters that one expression can tell apart.
+//! Shrinks Unicode to the characters that one expression can distinguish.
 //!
 //! The `regex` crate matches bytes. It expands `\pL` to thousands of states, and does so again for each repetition, so that
 //! `\pL{253}` takes tens of megabytes where Go needs 253 instructions. But an expression treats most characters alike. Here each
@@ -16,7 +16,7 @@ const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
 const AFTER_SURROGATES: u32 = 0xE000;
 /// Ranges beyond ASCII from which on a class is worth the effort.
 const MANY_RANGES: usize = 8;
-/// Different classes and characters beyond ASCII that are told apart. The effort grows with their number times their ranges.
+/// Different classes and characters beyond ASCII that are distinguished. The effort grows with their number times their ranges.
 const MAX_SETS: usize = 512;
 
 /// Characters beyond ASCII, as half-open ranges.

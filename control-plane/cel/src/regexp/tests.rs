@@ -37,7 +37,7 @@ fn means_what_go_means() {
 }
 
 #[test]
-fn problems_are_told_in_gos_words() {
+fn problems_are_reported_in_gos_words() {
     for (pattern, words) in [
         ("(", "missing closing ): `(`"),
         ("a)", "unexpected ): `a)`"),
@@ -75,7 +75,7 @@ fn classes_of_unicode_may_be_repeated_as_often_as_in_go() {
 }
 
 #[test]
-fn what_would_take_too_much_time_or_memory_is_refused() {
+fn what_would_take_too_much_time_or_memory_is_rejected() {
     for pattern in [
         "(a{1000}){1000}".to_owned(),
         ".{1000}".repeat(100),

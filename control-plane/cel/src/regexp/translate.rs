@@ -1,4 +1,4 @@
-//! From Go's syntax of regular expressions to that of the `regex` crate, which differs in small ways. Mistakes are told in Go's
+//! From Go's syntax of regular expressions to that of the `regex` crate, which differs in small ways. Mistakes are reported in Go's
 //! words.
 
 use std::collections::HashSet;
@@ -43,7 +43,7 @@ enum Last<'p> {
     Repetition(&'p str),
 }
 
-type Outcome = Result<(), String>;
+type TranslateResult = Result<(), String>;
 
 fn problem(what: &str, where_: &str) -> String {
     format!("{what}: `{where_}`")
@@ -111,7 +111,7 @@ impl<'p> Translator<'p> {
     }
 
     /// A repetition whose operator takes `length` bytes at `here`.
-    fn repeat(&mut self, here: &'p str, length: usize, operator: &str) -> Outcome {
+    fn repeat(&mut self, here: &'p str, length: usize, operator: &str) -> TranslateResult {
         let lazy = here[length..].starts_with('?');
         let text = &here[..length + usize::from(lazy)];
         match self.last {
@@ -132,7 +132,7 @@ impl<'p> Translator<'p> {
     }
 
     /// `{2,3}`; anything else in braces is text.
-    fn counted(&mut self, here: &'p str) -> Outcome {
+    fn counted(&mut self, here: &'p str) -> TranslateResult {
         let inner = here[1..].split_once('}').map(|(inner, _)| inner);
         let Some((inner, (least, most))) = inner.and_then(|inner| Some((inner, bounds(inner)?)))
         else {
@@ -148,7 +148,7 @@ impl<'p> Translator<'p> {
         self.repeat(here, length, &operator)
     }
 
-    fn group(&mut self, here: &'p str) -> Outcome {
+    fn group(&mut self, here: &'p str) -> TranslateResult {
         self.open += 1;
         self.last = Last::Nothing;
         let Some(flags) = here.strip_prefix("(?") else {
@@ -172,7 +172,7 @@ impl<'p> Translator<'p> {
     }
 
     /// `(?i)`, `(?s-m:`. Go lets a flag occur twice, and takes none at all.
-    fn flags(&mut self, here: &'p str, flags: &'p str) -> Outcome {
+    fn flags(&mut self, here: &'p str, flags: &'p str) -> TranslateResult {
         let (mut on, mut off) = (String::new(), None::<String>);
         for (at, c) in flags.char_indices() {
             match c {
@@ -203,7 +203,7 @@ impl<'p> Translator<'p> {
         Err(problem("missing closing )", self.whole))
     }
 
-    fn escape(&mut self, here: &'p str) -> Outcome {
+    fn escape(&mut self, here: &'p str) -> TranslateResult {
         let Some(c) = self.rest.next() else {
             return Err(problem("trailing backslash at end of expression", ""));
         };
@@ -313,7 +313,7 @@ impl<'p> Translator<'p> {
         known
     }
 
-    fn class(&mut self, here: &'p str) -> Outcome {
+    fn class(&mut self, here: &'p str) -> TranslateResult {
         self.out.push('[');
         if self.rest.as_str().starts_with('^') {
             self.rest.next();
@@ -359,7 +359,7 @@ impl<'p> Translator<'p> {
     }
 
     /// One character of a class, or a range of them.
-    fn range(&mut self, at: &'p str, c: char) -> Outcome {
+    fn range(&mut self, at: &'p str, c: char) -> TranslateResult {
         let low = self.class_character(at, c)?;
         self.out.push_str(&low);
         let after = self.rest.as_str();

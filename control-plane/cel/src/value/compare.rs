@@ -4,13 +4,17 @@ use std::cmp::Ordering;
 
 use super::list::same_keys;
 use super::{Library, List, Map, Value};
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::schema::{ListKind, Shape, property};
-use crate::work::Work;
 
 /// `a == b`. Values of different types are unequal; those of libraries can only be compared with their like.
-pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, work: &mut Work) -> Result<bool, Error> {
-    work.step(1)?;
+pub(crate) fn equal(
+    a: &Value<'_>,
+    b: &Value<'_>,
+    tracker: &mut CostTracker,
+) -> Result<bool, Error> {
+    tracker.step(1)?;
     Ok(match (a, b) {
         (Value::Null, _) | (_, Value::Null) => matches!((a, b), (Value::Null, Value::Null)),
         (Value::Bool(a), Value::Bool(b)) => a == b,
@@ -18,10 +22,10 @@ pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, work: &mut Work) -> Result<boo
         (Value::Bytes(a), Value::Bytes(b)) => a == b,
         (Value::Duration(a), Value::Duration(b)) => a == b,
         (Value::Timestamp(a), Value::Timestamp(b)) => a.same_instant(b),
-        (Value::List(a), Value::List(b)) => lists_equal(a, b, work)?,
-        (Value::Map(a), Value::Map(b)) => maps_equal(a, b, work)?,
+        (Value::List(a), Value::List(b)) => lists_equal(a, b, tracker)?,
+        (Value::Map(a), Value::Map(b)) => maps_equal(a, b, tracker)?,
         (Value::Optional(None), Value::Optional(None)) => true,
-        (Value::Optional(Some(a)), Value::Optional(Some(b))) => equal(a, b, work)?,
+        (Value::Optional(Some(a)), Value::Optional(Some(b))) => equal(a, b, tracker)?,
         (Value::Type(a), Value::Type(b)) => **a == **b,
         (Value::Unknown(a), Value::Unknown(b)) => a.0 == b.0,
         (Value::Message(a), Value::Message(b)) => {
@@ -33,7 +37,7 @@ pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, work: &mut Work) -> Result<boo
                 let Some((_, other)) = other else {
                     return Ok(false);
                 };
-                if !equal(value, other, work)? {
+                if !equal(value, other, tracker)? {
                     return Ok(false);
                 }
             }
@@ -59,14 +63,14 @@ fn libraries_equal(a: &Library<'_>, b: &Library<'_>) -> Result<bool, Error> {
     })
 }
 
-fn lists_equal(a: &List<'_>, b: &List<'_>, work: &mut Work) -> Result<bool, Error> {
+fn lists_equal(a: &List<'_>, b: &List<'_>, tracker: &mut CostTracker) -> Result<bool, Error> {
     if a.len() != b.len() {
         return Ok(false);
     }
     let kind = a.kind();
     if let ListKind::Atomic = kind {
         for (a, b) in a.iter().zip(b.iter()) {
-            if !equal(&a?, &b?, work)? {
+            if !equal(&a?, &b?, tracker)? {
                 return Ok(false);
             }
         }
@@ -80,9 +84,9 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, work: &mut Work) -> Result<bool, Erro
         for own in &present {
             found = match kind {
                 ListKind::Map(keys) => {
-                    same_keys(keys, own, &value, work)? && equal(own, &value, work)?
+                    same_keys(keys, own, &value, tracker)? && equal(own, &value, tracker)?
                 }
-                _ => equal(own, &value, work)?,
+                _ => equal(own, &value, tracker)?,
             };
             if found {
                 break;
@@ -95,7 +99,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, work: &mut Work) -> Result<bool, Erro
     Ok(true)
 }
 
-fn maps_equal(a: &Map<'_>, b: &Map<'_>, work: &mut Work) -> Result<bool, Error> {
+fn maps_equal(a: &Map<'_>, b: &Map<'_>, tracker: &mut CostTracker) -> Result<bool, Error> {
     if a.len() != b.len() {
         return Ok(false);
     }
@@ -106,7 +110,7 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, work: &mut Work) -> Result<bool, Error> 
         for (name, json) in *one {
             let same = match property(*schema, name) {
                 Some(_) => match (a.plain(name)?, b.plain(name)?) {
-                    (Some(a), Some(b)) => equal(&a, &b, work)?,
+                    (Some(a), Some(b)) => equal(&a, &b, tracker)?,
                     (a, b) => a.is_none() && b.is_none(),
                 },
                 None => other.get(name).is_none_or(|other| other == json),
@@ -119,7 +123,7 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, work: &mut Work) -> Result<bool, Error> 
     }
     for key in a.keys() {
         let same = match (a.get(&key)?, b.get(&key)?) {
-            (Some(a), Some(b)) => equal(&a, &b, work)?,
+            (Some(a), Some(b)) => equal(&a, &b, tracker)?,
             _ => false,
         };
         if !same {
@@ -130,17 +134,21 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, work: &mut Work) -> Result<bool, Error> 
 }
 
 /// Whether a list holds the value. Items that cannot be compared with it are others.
-pub(crate) fn in_list(value: &Value<'_>, list: &List<'_>, work: &mut Work) -> Result<bool, Error> {
+pub(crate) fn in_list(
+    value: &Value<'_>,
+    list: &List<'_>,
+    tracker: &mut CostTracker,
+) -> Result<bool, Error> {
     // The common case: a text in a list of texts that was written out.
-    if let (Value::String(text), List::Made(made)) = (value, list) {
-        work.step(made.values.len())?;
-        return Ok(made.values.iter().any(|item| item.as_str() == Some(text)));
+    if let (Value::String(text), List::Owned(owned)) = (value, list) {
+        tracker.step(owned.values.len())?;
+        return Ok(owned.values.iter().any(|item| item.as_str() == Some(text)));
     }
     for item in list.iter() {
-        if equal(value, &item?, work).unwrap_or(false) {
+        if equal(value, &item?, tracker).unwrap_or(false) {
             return Ok(true);
         }
-        work.step(1)?;
+        tracker.step(1)?;
     }
     Ok(false)
 }

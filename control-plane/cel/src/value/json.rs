@@ -9,9 +9,9 @@ use serde_json::{Map as JsonMap, Value as Json};
 use super::{
     Key, Library, List, Map, Text, Timestamp, Unknown, Value, display, parse_worded_duration,
 };
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::schema::{Schema, Shape};
-use crate::work::Work;
 
 /// The value that JSON stands for.
 pub(crate) fn from_json<'v>(
@@ -110,14 +110,14 @@ fn unexpected(shape: Shape<'_>, json: &Json) -> Error {
 impl Value<'_> {
     /// The value as JSON, for what a mutation writes. An error for what has no form there.
     pub fn to_json(&self) -> Result<Json, Error> {
-        json_of(self, &mut Work::new(u64::MAX))
+        json_of(self, &mut CostTracker::new(u64::MAX))
     }
 }
 
 impl Value<'_> {
-    /// Whether what a mutation writes is of the types that belong to its places: `Object{spec: Object.spec{…}}`.
+    /// Whether what a mutation writes is of the types that belong to its fields: `Object{spec: Object.spec{…}}`.
     pub fn check_message_names(&self) -> Result<(), String> {
-        let (mut wrong, mut work) = (Vec::new(), Work::new(u64::MAX));
+        let (mut wrong, mut tracker) = (Vec::new(), CostTracker::new(u64::MAX));
         match self {
             Value::List(list) => {
                 for operation in list.iter().flatten() {
@@ -126,12 +126,12 @@ impl Value<'_> {
                         if let Some((_, Value::Message(value))) = value {
                             let name = &value.name;
                             let value = Value::Message(value.clone());
-                            check_names(&value, name, &mut wrong, &mut work);
+                            check_names(&value, name, &mut wrong, &mut tracker);
                         }
                     }
                 }
             }
-            Value::Message(message) => check_names(self, &message.name, &mut wrong, &mut work),
+            Value::Message(message) => check_names(self, &message.name, &mut wrong, &mut tracker),
             _ => {}
         }
         if wrong.is_empty() {
@@ -142,10 +142,10 @@ impl Value<'_> {
     }
 }
 
-fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, work: &mut Work) {
+fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, tracker: &mut CostTracker) {
     const MOST: usize = 100;
     // What is too large for the steps does not become JSON either.
-    if wrong.len() >= MOST || work.step(1).is_err() {
+    if wrong.len() >= MOST || tracker.step(1).is_err() {
         return;
     }
     match value {
@@ -157,18 +157,18 @@ fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, work: &mu
                 ));
             }
             for (field, value) in &message.fields {
-                check_names(value, &format!("{path}.{field}"), wrong, work);
+                check_names(value, &format!("{path}.{field}"), wrong, tracker);
             }
         }
-        Value::List(List::Made(list)) => {
+        Value::List(List::Owned(list)) => {
             list.values
                 .iter()
-                .for_each(|value| check_names(value, path, wrong, work));
+                .for_each(|value| check_names(value, path, wrong, tracker));
         }
-        Value::Map(Map::Made(entries)) => {
+        Value::Map(Map::Owned(entries)) => {
             entries
                 .values()
-                .for_each(|value| check_names(value, path, wrong, work));
+                .for_each(|value| check_names(value, path, wrong, tracker));
         }
         _ => {}
     }
@@ -178,18 +178,18 @@ fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, work: &mu
 const STEPS_FOR_JSON: usize = 40;
 
 /// Counts what is about to be copied.
-fn count(json: &Json, work: &mut Work) -> Result<(), Error> {
-    work.step(STEPS_FOR_JSON)?;
+fn count(json: &Json, tracker: &mut CostTracker) -> Result<(), Error> {
+    tracker.step(STEPS_FOR_JSON)?;
     match json {
-        Json::String(text) => work.step(text.len()),
-        Json::Array(items) => items.iter().try_for_each(|item| count(item, work)),
-        Json::Object(fields) => fields.values().try_for_each(|value| count(value, work)),
+        Json::String(text) => tracker.step(text.len()),
+        Json::Array(items) => items.iter().try_for_each(|item| count(item, tracker)),
+        Json::Object(fields) => fields.values().try_for_each(|value| count(value, tracker)),
         _ => Ok(()),
     }
 }
 
-fn json_of(value: &Value<'_>, work: &mut Work) -> Result<Json, Error> {
-    work.step(STEPS_FOR_JSON)?;
+fn json_of(value: &Value<'_>, tracker: &mut CostTracker) -> Result<Json, Error> {
+    tracker.step(STEPS_FOR_JSON)?;
     Ok(match value {
         Value::Null | Value::Optional(None) => Json::Null,
         Value::Bool(value) => Json::Bool(*value),
@@ -204,42 +204,45 @@ fn json_of(value: &Value<'_>, work: &mut Work) -> Result<Json, Error> {
             None => return Err(format!("JSON has no number {value}").into()),
         },
         Value::String(text) => {
-            work.step(text.len())?;
+            tracker.step(text.len())?;
             Json::String(text.to_string())
         }
         Value::Bytes(bytes) => {
-            work.step(bytes.len())?;
+            tracker.step(bytes.len())?;
             Json::String(base64::engine::general_purpose::STANDARD.encode(bytes))
         }
         Value::Duration(_) | Value::Timestamp(_) => Json::String(display(value)?),
         Value::List(List::Json(items, _)) => {
-            items.iter().try_for_each(|item| count(item, work))?;
+            items.iter().try_for_each(|item| count(item, tracker))?;
             Json::Array((*items).clone())
         }
         Value::Map(Map::Json(fields, _)) => {
-            fields.values().try_for_each(|value| count(value, work))?;
+            fields
+                .values()
+                .try_for_each(|value| count(value, tracker))?;
             Json::Object((*fields).clone())
         }
         Value::List(list) => {
-            let items = list.iter().map(|item| json_of(&item?, work));
+            let items = list.iter().map(|item| json_of(&item?, tracker));
             Json::Array(items.collect::<Result<_, Error>>()?)
         }
-        Value::Map(Map::Made(entries)) => {
+        Value::Map(Map::Owned(entries)) => {
             let mut fields = JsonMap::new();
             for (key, value) in entries.iter() {
                 let Key::String(name) = key else {
                     return Err("keys of JSON objects are texts".into());
                 };
-                fields.insert(name.to_string(), json_of(value, work)?);
+                fields.insert(name.to_string(), json_of(value, tracker)?);
             }
             Json::Object(fields)
         }
         Value::Message(message) => {
             let fields = message.fields.iter();
-            let fields = fields.map(|(name, value)| Ok((name.to_string(), json_of(value, work)?)));
+            let fields =
+                fields.map(|(name, value)| Ok((name.to_string(), json_of(value, tracker)?)));
             Json::Object(fields.collect::<Result<_, Error>>()?)
         }
-        Value::Optional(Some(value)) => json_of(value, work)?,
+        Value::Optional(Some(value)) => json_of(value, tracker)?,
         Value::Unknown(Unknown(json)) => (*json).clone(),
         Value::Library(Library::Quantity(quantity)) => Json::String(quantity.to_string()),
         Value::Library(

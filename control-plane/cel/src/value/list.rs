@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::Value as Json;
 
 use super::{Value, depth_around, equal, from_json};
+use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::schema::{ListKind, Schema, Shape};
-use crate::work::Work;
 
 /// A list of values.
 #[derive(Clone)]
@@ -16,11 +16,11 @@ pub enum List<'v> {
     #[doc(hidden)]
     Json(&'v Vec<Json>, Option<&'v dyn Schema>),
     #[doc(hidden)]
-    Made(Arc<MadeList<'v>>),
+    Owned(Arc<OwnedList<'v>>),
 }
 
 /// A list that an expression made. It keeps the schema of the list that it grew from, which says what `+` and `==` mean.
-pub struct MadeList<'v> {
+pub struct OwnedList<'v> {
     pub(crate) values: Vec<Value<'v>>,
     pub(crate) schema: Option<&'v dyn Schema>,
     pub(crate) depth: u32,
@@ -30,21 +30,21 @@ impl fmt::Debug for List<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             List::Json(items, _) => items.fmt(f),
-            List::Made(list) => list.values.fmt(f),
+            List::Owned(list) => list.values.fmt(f),
         }
     }
 }
 
 impl<'v> From<Vec<Value<'v>>> for List<'v> {
     fn from(values: Vec<Value<'v>>) -> Self {
-        List::made(values, None)
+        List::owned(values, None)
     }
 }
 
 impl<'v> List<'v> {
-    fn made(values: Vec<Value<'v>>, schema: Option<&'v dyn Schema>) -> List<'v> {
+    fn owned(values: Vec<Value<'v>>, schema: Option<&'v dyn Schema>) -> List<'v> {
         let depth = depth_around(&values);
-        List::Made(Arc::new(MadeList {
+        List::Owned(Arc::new(OwnedList {
             values,
             schema,
             depth,
@@ -54,7 +54,7 @@ impl<'v> List<'v> {
     pub fn len(&self) -> usize {
         match self {
             List::Json(items, _) => items.len(),
-            List::Made(list) => list.values.len(),
+            List::Owned(list) => list.values.len(),
         }
     }
 
@@ -62,11 +62,11 @@ impl<'v> List<'v> {
         self.len() == 0
     }
 
-    /// The item at a place; the place must exist.
+    /// The item at a position; the position must exist.
     pub(crate) fn at(&self, index: usize) -> Result<Value<'v>, Error> {
         match self {
             List::Json(items, schema) => from_json(&items[index], schema.and_then(items_schema)),
-            List::Made(list) => Ok(list.values[index].clone()),
+            List::Owned(list) => Ok(list.values[index].clone()),
         }
     }
 
@@ -81,7 +81,7 @@ impl<'v> List<'v> {
     fn schema(&self) -> Option<&'v dyn Schema> {
         match self {
             List::Json(_, schema) => *schema,
-            List::Made(list) => list.schema,
+            List::Owned(list) => list.schema,
         }
     }
 
@@ -106,14 +106,14 @@ pub(super) fn same_keys<'v>(
     keys: &[String],
     one: &Value<'v>,
     other: &Value<'v>,
-    work: &mut Work,
+    tracker: &mut CostTracker,
 ) -> Result<bool, Error> {
     let (Value::Map(one), Value::Map(other)) = (one, other) else {
         return Ok(false);
     };
     for key in keys {
         let same = match (one.plain(key)?, other.plain(key)?) {
-            (Some(one), Some(other)) => equal(&one, &other, work)?,
+            (Some(one), Some(other)) => equal(&one, &other, tracker)?,
             (one, other) => one.is_none() && other.is_none(),
         };
         if !same {
@@ -127,34 +127,34 @@ pub(super) fn same_keys<'v>(
 pub(crate) fn concatenate<'v>(
     one: &List<'v>,
     other: &List<'v>,
-    work: &mut Work,
+    tracker: &mut CostTracker,
 ) -> Result<List<'v>, Error> {
     let kind = one.kind();
     if matches!(kind, ListKind::Atomic) && (one.is_empty() || other.is_empty()) {
         return Ok(if one.is_empty() { other } else { one }.clone());
     }
-    work.values(one.len() + other.len())?;
+    tracker.values(one.len() + other.len())?;
     let mut values: Vec<Value<'v>> = one.iter().collect::<Result<_, _>>()?;
     let first = values.len();
     for value in other.iter() {
         let value = value?;
-        let mut place = None;
+        let mut position = None;
         for (index, present) in values.iter().enumerate() {
             let same = match kind {
                 ListKind::Atomic => break,
-                ListKind::Set => equal(present, &value, work)?,
-                ListKind::Map(keys) => same_keys(keys, present, &value, work)?,
+                ListKind::Set => equal(present, &value, tracker)?,
+                ListKind::Map(keys) => same_keys(keys, present, &value, tracker)?,
             };
             if same {
-                place = Some(index);
+                position = Some(index);
                 break;
             }
         }
-        match (place, kind) {
+        match (position, kind) {
             (Some(index), ListKind::Map(_)) if index < first => values[index] = value,
             (Some(_), ListKind::Set) => {}
             _ => values.push(value),
         }
     }
-    Ok(List::made(values, one.schema()))
+    Ok(List::owned(values, one.schema()))
 }

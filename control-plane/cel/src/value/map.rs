@@ -18,29 +18,29 @@ pub enum Map<'v> {
     #[doc(hidden)]
     Json(&'v serde_json::Map<String, Json>, Option<&'v dyn Schema>),
     #[doc(hidden)]
-    Made(Arc<Entries<'v>>),
+    Owned(Arc<Entries<'v>>),
 }
 
-pub(crate) type MadeMap<'v> = IndexMap<Key, Value<'v>>;
+pub(crate) type OwnedMap<'v> = IndexMap<Key, Value<'v>>;
 
 /// What a map holds that an expression made.
 pub struct Entries<'v> {
-    entries: MadeMap<'v>,
+    entries: OwnedMap<'v>,
     pub(crate) depth: u32,
 }
 
 impl<'v> Deref for Entries<'v> {
-    type Target = MadeMap<'v>;
+    type Target = OwnedMap<'v>;
 
-    fn deref(&self) -> &MadeMap<'v> {
+    fn deref(&self) -> &OwnedMap<'v> {
         &self.entries
     }
 }
 
-impl<'v> From<MadeMap<'v>> for Map<'v> {
-    fn from(entries: MadeMap<'v>) -> Self {
+impl<'v> From<OwnedMap<'v>> for Map<'v> {
+    fn from(entries: OwnedMap<'v>) -> Self {
         let depth = depth_around(entries.values());
-        Map::Made(Arc::new(Entries { entries, depth }))
+        Map::Owned(Arc::new(Entries { entries, depth }))
     }
 }
 
@@ -83,7 +83,7 @@ impl fmt::Debug for Map<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Map::Json(fields, _) => fields.fmt(f),
-            Map::Made(made) => made.entries.fmt(f),
+            Map::Owned(owned) => owned.entries.fmt(f),
         }
     }
 }
@@ -92,7 +92,7 @@ impl<'v> Map<'v> {
     pub fn len(&self) -> usize {
         match self {
             Map::Json(fields, _) => fields.len(),
-            Map::Made(entries) => entries.len(),
+            Map::Owned(entries) => entries.len(),
         }
     }
 
@@ -105,7 +105,7 @@ impl<'v> Map<'v> {
         match (self, key) {
             (Map::Json(..), Value::String(text)) => self.field(text),
             (Map::Json(..), _) => Ok(None),
-            (Map::Made(entries), key) => {
+            (Map::Owned(entries), key) => {
                 Ok(Key::of(key).and_then(|key| entries.get(&key)).cloned())
             }
         }
@@ -120,7 +120,7 @@ impl<'v> Map<'v> {
                 }
             }
             Map::Json(..) => self.plain(name),
-            Map::Made(entries) => Ok(entries.get(&Key::String(name.into())).cloned()),
+            Map::Owned(entries) => Ok(entries.get(&Key::String(name.into())).cloned()),
         }
     }
 
@@ -142,14 +142,14 @@ impl<'v> Map<'v> {
                         .transpose(),
                 }
             }
-            Map::Made(entries) => Ok(entries.get(&Key::String(name.into())).cloned()),
+            Map::Owned(entries) => Ok(entries.get(&Key::String(name.into())).cloned()),
         }
     }
 
     /// The keys that expressions see, in the order of the map.
     pub(crate) fn keys(&self) -> Vec<Value<'v>> {
         match self {
-            Map::Made(entries) => entries.keys().map(Key::value).collect(),
+            Map::Owned(entries) => entries.keys().map(Key::value).collect(),
             Map::Json(fields, schema) => {
                 let object = schema.filter(|schema| matches!(schema.shape(), Shape::Object));
                 let names = fields.keys().map(String::as_str);

@@ -32,7 +32,7 @@ pub(crate) fn no_such_key(key: &Value<'_>) -> Error {
     }
 }
 
-/// A number as Go's `%g` writes it: the fewest digits that tell it, with an exponent from a million on.
+/// A number as Go's `%g` writes it: the fewest digits that identify it, with an exponent from a million on.
 pub(crate) fn float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();

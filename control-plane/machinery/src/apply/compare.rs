@@ -1,4 +1,6 @@
 //! What changed between two objects, as three sets of fields.
+//!
+//! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/typed/compare.go`.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::field_set::{Entry, FieldSet};
 use super::path::PathElement;
-use super::shape::{Place, Shape};
+use super::shape::{Shape, TypeRef};
 use crate::lookup::{member, same};
 use crate::status::{MAX_SHOWN_BYTES, shown};
 
@@ -45,8 +47,8 @@ impl Comparison {
 ///
 /// # Errors
 /// A list item that cannot be named.
-pub(super) fn compare(node: impl Place, old: &Value, new: &Value) -> Result<Comparison, String> {
-    let found = place(node, Some(old), Some(new))?;
+pub(super) fn compare(node: impl TypeRef, old: &Value, new: &Value) -> Result<Comparison, String> {
+    let found = compare_values(node, Some(old), Some(new))?;
     Ok(Comparison {
         removed: found.removed.below,
         modified: found.modified.below,
@@ -54,24 +56,24 @@ pub(super) fn compare(node: impl Place, old: &Value, new: &Value) -> Result<Comp
     })
 }
 
-/// The difference at one place and below it. Parents take it up under the place's name, so that no path is made.
+/// The difference at one location and below it. Parents record it under the location's name, so that no path is made.
 #[derive(Default)]
-struct Found {
+struct Diff {
     removed: Entry,
     modified: Entry,
     added: Entry,
 }
 
-/// The differences at the places in a map or list.
+/// The differences at the locations in a map or list.
 #[derive(Default)]
-struct Below {
+struct ChildDiffs {
     removed: Vec<(PathElement, Entry)>,
     modified: Vec<(PathElement, Entry)>,
     added: Vec<(PathElement, Entry)>,
 }
 
-impl Below {
-    fn take(&mut self, element: PathElement, found: Found) {
+impl ChildDiffs {
+    fn take(&mut self, element: PathElement, found: Diff) {
         for (all, entry) in [
             (&mut self.removed, found.removed),
             (&mut self.modified, found.modified),
@@ -85,13 +87,13 @@ impl Below {
         }
     }
 
-    fn found(self) -> Found {
+    fn found(self) -> Diff {
         let [removed, modified, added] =
             [self.removed, self.modified, self.added].map(|entries| Entry {
                 member: false,
                 below: FieldSet::new(entries),
             });
-        Found {
+        Diff {
             removed,
             modified,
             added,
@@ -99,8 +101,8 @@ impl Below {
     }
 }
 
-impl Found {
-    /// The place itself: it came, went or changed.
+impl Diff {
+    /// The location itself: it came, went or changed.
     fn mark(&mut self, old: Option<&Value>, new: Option<&Value>) {
         let entry = match (old, new) {
             (None, _) => &mut self.added,
@@ -111,21 +113,25 @@ impl Found {
     }
 }
 
-fn place(node: impl Place, old: Option<&Value>, new: Option<&Value>) -> Result<Found, String> {
-    // Most of two objects is equal; nothing below an equal place has changed.
+fn compare_values(
+    node: impl TypeRef,
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> Result<Diff, String> {
+    // Most of two objects is equal; nothing below an equal location has changed.
     match is_same(old, new) {
-        true => Ok(Found::default()),
-        false => changed_place(node, old, new),
+        true => Ok(Diff::default()),
+        false => changed_field(node, old, new),
     }
 }
 
-/// A place where the two differ.
-fn changed_place(
-    node: impl Place,
+/// A location where the two differ.
+fn changed_field(
+    node: impl TypeRef,
     old: Option<&Value>,
     new: Option<&Value>,
-) -> Result<Found, String> {
-    let mut found = Found::default();
+) -> Result<Diff, String> {
+    let mut found = Diff::default();
     let Some(decisive) = new.or(old) else {
         return Ok(found);
     };
@@ -149,17 +155,17 @@ fn changed_place(
     Ok(found)
 }
 
-fn entries(node: impl Place, old: Option<&Value>, new: Option<&Value>) -> Result<Found, String> {
+fn entries(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result<Diff, String> {
     let nothing = Map::new();
     let old = old.and_then(Value::as_object).unwrap_or(&nothing);
     let new = new.and_then(Value::as_object).unwrap_or(&nothing);
     let added = new.keys().filter(|key| member(old, key).is_none());
-    let mut all = Below::default();
+    let mut all = ChildDiffs::default();
     for key in old.keys().chain(added) {
         let (before, after) = (member(old, key), member(new, key));
         if !is_same(before, after) {
             let element = PathElement::Field(key.clone());
-            let found = changed_place(node.entry(key), before, after)
+            let found = changed_field(node.entry(key), before, after)
                 .map_err(|error| within(&element, &error))?;
             all.take(element, found);
         }
@@ -167,7 +173,7 @@ fn entries(node: impl Place, old: Option<&Value>, new: Option<&Value>) -> Result
     Ok(all.found())
 }
 
-fn items(node: impl Place, old: Option<&Value>, new: Option<&Value>) -> Result<Found, String> {
+fn items(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result<Diff, String> {
     let mut by_element: BTreeMap<PathElement, (Vec<&Value>, Vec<&Value>)> = BTreeMap::new();
     for (index, item) in super::merge::list(old).iter().enumerate() {
         let element = name(node, index, item)?;
@@ -177,7 +183,7 @@ fn items(node: impl Place, old: Option<&Value>, new: Option<&Value>) -> Result<F
         let element = name(node, index, item)?;
         by_element.entry(element).or_default().1.push(item);
     }
-    let mut all = Below::default();
+    let mut all = ChildDiffs::default();
     for (element, (before, after)) in by_element {
         let found = one(node.item(), &before, &after).map_err(|error| within(&element, &error))?;
         all.take(element, found);
@@ -186,35 +192,35 @@ fn items(node: impl Place, old: Option<&Value>, new: Option<&Value>) -> Result<F
 }
 
 /// The items of one name.
-fn one(node: impl Place, before: &[&Value], after: &[&Value]) -> Result<Found, String> {
+fn one(node: impl TypeRef, before: &[&Value], after: &[&Value]) -> Result<Diff, String> {
     let (first, then) = (before.first().copied(), after.first().copied());
     // Duplicates count as one field: it goes where single items take their place, and the other way round.
     match (before, after) {
-        ([] | [_], [] | [_]) => place(node, first, then),
+        ([] | [_], [] | [_]) => compare_values(node, first, then),
         ([_, _, ..], [_, _, ..]) => {
-            let mut found = Found::default();
+            let mut found = Diff::default();
             found.modified.member = before != after;
             Ok(found)
         }
         ([_, _, ..], _) => {
-            let mut found = place(node, None, then)?;
+            let mut found = compare_values(node, None, then)?;
             found.removed.member = true;
             Ok(found)
         }
         _ => {
-            let mut found = place(node, first, None)?;
+            let mut found = compare_values(node, first, None)?;
             found.added.member = true;
             Ok(found)
         }
     }
 }
 
-fn name(node: impl Place, index: usize, item: &Value) -> Result<PathElement, String> {
+fn name(node: impl TypeRef, index: usize, item: &Value) -> Result<PathElement, String> {
     node.element(item)
         .map_err(|error| format!(": element {index}: {error}"))
 }
 
-/// An error with the name of the place below which it happened.
+/// An error with the name of the location below which it happened.
 fn within(element: &PathElement, error: &str) -> String {
     shown(format_args!("{element}{error}"), MAX_SHOWN_BYTES)
 }

@@ -1,11 +1,13 @@
 //! Sets of fields, as trees, with the operations that ownership needs and their `fieldsV1` form.
 //!
 //! Each level is a sorted list: most have one or two entries, and there are as many as an object has fields.
+//!
+//! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/fieldpath/set.go`.
 
 use serde_json::{Map, Value};
 
 use super::path::PathElement;
-use super::shape::Place;
+use super::shape::TypeRef;
 use crate::lookup::member;
 
 /// A set of fields. A field may be a member, have members below it, or both.
@@ -71,14 +73,14 @@ impl FieldSet {
     }
 
     fn entry(&mut self, element: PathElement) -> &mut Entry {
-        let place = match self.find(&element) {
-            Ok(place) => place,
-            Err(place) => {
-                self.0.insert(place, (element, Entry::default()));
-                place
+        let location = match self.find(&element) {
+            Ok(location) => location,
+            Err(location) => {
+                self.0.insert(location, (element, Entry::default()));
+                location
             }
         };
-        &mut self.0[place].1
+        &mut self.0[location].1
     }
 
     /// The entry of a field; for sets of few.
@@ -90,7 +92,7 @@ impl FieldSet {
     }
 
     pub(super) fn get(&self, element: &PathElement) -> Option<&Entry> {
-        self.find(element).ok().map(|place| &self.0[place].1)
+        self.find(element).ok().map(|location| &self.0[location].1)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -180,7 +182,7 @@ impl FieldSet {
     }
 
     /// The set with every struct field that has members below it as a member too.
-    pub(super) fn with_named_fields(&self, node: impl Place) -> FieldSet {
+    pub(super) fn with_named_fields(&self, node: impl TypeRef) -> FieldSet {
         let entries = self.0.iter().map(|(element, ours)| {
             let named = matches!(element, PathElement::Field(name) if node.declares(name));
             let entry = Entry {

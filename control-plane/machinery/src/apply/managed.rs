@@ -1,4 +1,6 @@
 //! `metadata.managedFields`: who owns which fields, read and written.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields/internal/managedfields.go`.
 
 use std::collections::BTreeMap;
 
@@ -23,14 +25,14 @@ pub(super) struct Manager {
 
 /// What a manager owns.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Owned {
+pub(super) struct VersionedSet {
     pub(super) fields: FieldSet,
     pub(super) api_version: String,
     /// RFC 3339 in whole seconds.
     pub(super) time: Option<String>,
 }
 
-pub(super) type Managers = BTreeMap<Manager, Owned>;
+pub(super) type Managers = BTreeMap<Manager, VersionedSet>;
 
 impl Manager {
     pub(super) fn new(name: &str, applies: bool, api_version: &str, subresource: &str) -> Manager {
@@ -106,7 +108,7 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
             name: text("manager").to_owned(),
             ..Manager::new("", applies, text("apiVersion"), text("subresource"))
         };
-        let owned = Owned {
+        let owned = VersionedSet {
             fields: entry
                 .get("fieldsV1")
                 .map_or(Ok(FieldSet::default()), FieldSet::from_json)?,
@@ -129,7 +131,7 @@ pub(super) fn encode(managers: &Managers) -> Option<Value> {
 }
 
 /// Writes one entry.
-pub(super) fn entry(manager: &Manager, owned: &Owned) -> Value {
+pub(super) fn entry(manager: &Manager, owned: &VersionedSet) -> Value {
     let mut entry = Map::with_capacity(7);
     let mut put = |name: &str, value: Value| drop(entry.insert(name.to_owned(), value));
     put("manager", manager.name.as_str().into());

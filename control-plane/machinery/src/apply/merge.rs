@@ -1,4 +1,6 @@
 //! Merges an applied configuration into a live object, and takes fields out of an object.
+//!
+//! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/typed/merge.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,19 +8,19 @@ use serde_json::{Map, Value};
 
 use super::field_set::FieldSet;
 use super::path::PathElement;
-use super::shape::{Place, Shape};
+use super::shape::{Shape, TypeRef};
 
 /// The live object with everything that the configuration states; nothing is removed.
 ///
 /// # Errors
 /// A list item that cannot be named, or named twice in the configuration.
-pub(super) fn merge(node: impl Place, live: &Value, config: &Value) -> Result<Value, String> {
-    let merged = place(node, Some(live), Some(config))?;
+pub(super) fn merge(node: impl TypeRef, live: &Value, config: &Value) -> Result<Value, String> {
+    let merged = merge_values(node, Some(live), Some(config))?;
     Ok(merged.unwrap_or_else(|| Value::Object(Map::new())))
 }
 
-fn place(
-    node: impl Place,
+fn merge_values(
+    node: impl TypeRef,
     live: Option<&Value>,
     config: Option<&Value>,
 ) -> Result<Option<Value>, String> {
@@ -43,7 +45,7 @@ fn place(
                 let mut out = Map::new();
                 let added = config.keys().filter(|key| !live.contains_key(*key));
                 for key in live.keys().chain(added) {
-                    let merged = place(node.entry(key), live.get(key), config.get(key))?;
+                    let merged = merge_values(node.entry(key), live.get(key), config.get(key))?;
                     if let Some(value) = merged {
                         out.insert(key.clone(), value);
                     }
@@ -65,7 +67,7 @@ pub(super) fn list(value: Option<&Value>) -> &[Value] {
 type Indexed<'v> = (Vec<PathElement>, BTreeMap<PathElement, Option<&'v Value>>);
 
 fn index<'v>(
-    node: impl Place,
+    node: impl TypeRef,
     items: &'v [Value],
     duplicates: bool,
 ) -> Result<Indexed<'v>, String> {
@@ -87,8 +89,8 @@ fn index<'v>(
 }
 
 /// Merges associative lists. Items of both come in the configuration's order; those of the live object alone keep their
-/// place between them.
-fn items(node: impl Place, live: &[Value], config: &[Value]) -> Result<Vec<Value>, String> {
+/// location between them.
+fn items(node: impl TypeRef, live: &[Value], config: &[Value]) -> Result<Vec<Value>, String> {
     let (config_order, config_items) = index(node, config, false)?;
     let (live_order, live_items) = index(node, live, true)?;
     let item = node.item();
@@ -100,7 +102,7 @@ fn items(node: impl Place, live: &[Value], config: &[Value]) -> Result<Vec<Value
     let mut out = Vec::with_capacity(live.len().max(config.len()));
     let both = |element: &PathElement| {
         let live = live_items.get(element).copied().flatten();
-        place(item, live, config_items.get(element).copied().flatten())
+        merge_values(item, live, config_items.get(element).copied().flatten())
     };
     let (mut l, mut c) = (0, 0);
     while l < live_order.len() || c < config_order.len() {
@@ -113,7 +115,7 @@ fn items(node: impl Place, live: &[Value], config: &[Value]) -> Result<Vec<Value
                 shared.next();
                 continue;
             }
-            // A shared item, but not the one whose turn it is.
+            // A shared item, but not the one being visited.
             if config_items.contains_key(left) && shared.peek().is_some_and(|next| *next != left) {
                 l += 1;
                 continue;
@@ -121,7 +123,7 @@ fn items(node: impl Place, live: &[Value], config: &[Value]) -> Result<Vec<Value
         }
         if let Some(left) = live_order.get(l) {
             if !config_items.contains_key(left) {
-                out.extend(place(item, Some(&live[l]), None)?);
+                out.extend(merge_values(item, Some(&live[l]), None)?);
                 l += 1;
                 continue;
             }
@@ -140,7 +142,7 @@ fn items(node: impl Place, live: &[Value], config: &[Value]) -> Result<Vec<Value
 }
 
 /// The object without the fields of `set`. Containers that lose everything stay, empty.
-pub(super) fn remove(node: impl Place, value: &Value, set: &FieldSet) -> Value {
+pub(super) fn remove(node: impl TypeRef, value: &Value, set: &FieldSet) -> Value {
     match (node.shape(value), value) {
         (Shape::List { atomic: false }, Value::Array(items)) => {
             let kept = items.iter().filter_map(|item| match node.element(item) {
@@ -162,7 +164,7 @@ pub(super) fn remove(node: impl Place, value: &Value, set: &FieldSet) -> Value {
 }
 
 fn remove_child(
-    node: impl Place,
+    node: impl TypeRef,
     value: &Value,
     set: &FieldSet,
     element: &PathElement,

@@ -1,4 +1,6 @@
 //! Elements of field paths: how a field, a list item or a set member is named, shown and written in `fieldsV1`.
+//!
+//! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/fieldpath/element.go`.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -25,7 +27,7 @@ pub enum PathElement {
     Key(Vec<(String, Scalar)>),
     /// A member of a set.
     Value(Scalar),
-    /// An item by its place; only in stored sets of other servers.
+    /// An item by its index; only in stored sets of other servers.
     Index(i64),
 }
 

@@ -43,7 +43,7 @@ static ROWS: LazyLock<[Row; 6]> = LazyLock::new(|| {
 static NOTHING: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
 static SPEC: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["spec"]]));
 static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["status"]]));
-static ALL_BUT_STATUS: LazyLock<FieldSet> =
+static ALL_EXCEPT_STATUS: LazyLock<FieldSet> =
     LazyLock::new(|| FieldSet::of_fields(&[&["metadata"], &["spec"]]));
 
 /// Groups whose `status` resets all metadata too.
@@ -70,7 +70,7 @@ pub fn reset_fields(kind: &Kind, subresource: &str) -> &'static FieldSet {
             || kind.kind == "ServiceCIDR"
     };
     match subresource {
-        "status" if metadata_too() => &ALL_BUT_STATUS,
+        "status" if metadata_too() => &ALL_EXCEPT_STATUS,
         "status" => &SPEC,
         _ if kind.has_status() => &STATUS,
         _ => &NOTHING,

@@ -1,13 +1,15 @@
-//! How values merge: what the schema says of a place in an object, in the terms of structured merge.
+//! How values merge: what the schema says of a location in an object, in the terms of structured merge.
+//!
+//! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/schema`.
 
 use serde_json::Value;
 
 use super::path::{PathElement, Scalar};
 use crate::schema::{DefinitionForm, Field, ListId, ListType, MapType, Schema, Type, TypeId};
 
-/// A place in an object: all that server-side apply asks of an object's type.
-pub trait Place: Copy {
-    /// The structure at this place. A value of another kind than the type's does not change it.
+/// A location in an object: all that server-side apply asks of an object's type.
+pub trait TypeRef: Copy {
+    /// The structure at this location. A value of another kind than the type's does not change it.
     fn shape(self, value: &Value) -> Shape;
 
     /// Whether a struct here has a field of that name.
@@ -39,7 +41,7 @@ pub trait Place: Copy {
     }
 }
 
-/// The structure of a place, given the value there.
+/// The structure of a location, given the value there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     Scalar,
@@ -58,7 +60,7 @@ impl Shape {
     }
 }
 
-/// A place in an object of a built-in type, or of none.
+/// A location in an object of a built-in type, or of none.
 #[derive(Clone, Copy)]
 pub struct Node {
     schema: &'static Schema,
@@ -103,7 +105,7 @@ impl Node {
     }
 }
 
-impl Place for Node {
+impl TypeRef for Node {
     fn shape(self, value: &Value) -> Shape {
         match self.ty {
             Some(Type::Struct(id)) => {

@@ -5,15 +5,15 @@ use serde_json::json;
 use super::track::MAX_UPDATE_MANAGERS;
 use super::*;
 
-struct Story {
+struct Scenario {
     kind: (&'static str, &'static str, &'static str),
     live: Option<Value>,
     seconds: u32,
 }
 
-impl Story {
-    fn new(group: &'static str, version: &'static str, kind: &'static str) -> Story {
-        Story {
+impl Scenario {
+    fn new(group: &'static str, version: &'static str, kind: &'static str) -> Scenario {
+        Scenario {
             kind: (group, version, kind),
             live: None,
             seconds: 0,
@@ -24,7 +24,7 @@ impl Story {
         &mut self,
         manager: &str,
         subresource: &str,
-        act: impl FnOnce(&Writer<'_, TypeId>, Option<&Value>) -> T,
+        act: impl FnOnce(&FieldManager<'_, TypeId>, Option<&Value>) -> T,
     ) -> T {
         self.seconds += 1;
         let (group, version, kind) = self.kind;
@@ -38,7 +38,7 @@ impl Story {
             "status" => FieldSet::of_fields(&[&["spec"]]),
             _ => FieldSet::of_fields(&[&["status"]]),
         };
-        let writer = Writer {
+        let writer = FieldManager {
             object_type: Schema::global()
                 .kind(group, version, kind)
                 .expect("a known kind"),
@@ -134,174 +134,174 @@ impl Story {
 
 #[test]
 fn appliers_own_what_they_state() {
-    let mut story = Story::new("", "v1", "ConfigMap");
-    story
+    let mut scenario = Scenario::new("", "v1", "ConfigMap");
+    scenario
         .apply("one", json!({"data": {"a": "1", "b": "2"}}), false)
         .expect("creates");
     assert_eq!(
-        story.owners(),
+        scenario.owners(),
         [r#"one Apply {"f:data":{"f:a":{},"f:b":{}}}"#]
     );
     // The same again changes nothing, its time neither.
-    let before = story.live.clone();
-    story
+    let before = scenario.live.clone();
+    scenario
         .apply("one", json!({"data": {"a": "1", "b": "2"}}), false)
         .expect("changes nothing");
-    assert_eq!(story.live, before);
+    assert_eq!(scenario.live, before);
     // Another manager may state the same value: both own it.
-    story
+    scenario
         .apply("two", json!({"data": {"a": "1", "c": "3"}}), false)
         .expect("shares");
-    let refused = story
+    let rejected = scenario
         .apply("two", json!({"data": {"a": "9", "c": "3"}}), false)
         .expect_err("one owns a");
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         r#"Apply failed with 1 conflict: conflict with "one": .data.a"#
     );
     // What is no longer stated goes, unless somebody else owns it.
-    story
+    scenario
         .apply("one", json!({"data": {}}), false)
         .expect("lets go");
-    assert_eq!(story.get("/data"), json!({"a": "1", "c": "3"}));
-    story
+    assert_eq!(scenario.get("/data"), json!({"a": "1", "c": "3"}));
+    scenario
         .apply("two", json!({"data": {"a": "9"}}), false)
         .expect("is the only owner");
-    assert_eq!(story.get("/data"), json!({"a": "9"}));
+    assert_eq!(scenario.get("/data"), json!({"a": "9"}));
 }
 
 #[test]
 fn force_takes_fields_over() {
-    let mut story = Story::new("apps", "v1", "Deployment");
+    let mut scenario = Scenario::new("apps", "v1", "Deployment");
     let labels = json!({"matchLabels": {"a": "b"}});
-    story
+    scenario
         .apply(
             "one",
             json!({"spec": {"replicas": 1, "selector": labels, "paused": true}}),
             false,
         )
         .expect("creates");
-    story
+    scenario
         .apply(
             "two",
             json!({"spec": {"replicas": 2, "paused": true}}),
             true,
         )
         .expect("forces");
-    assert_eq!(story.get("/spec/replicas"), 2);
+    assert_eq!(scenario.get("/spec/replicas"), 2);
     assert_eq!(
-        story.owners(),
+        scenario.owners(),
         [
             r#"one Apply {"f:spec":{"f:paused":{},"f:selector":{}}}"#,
             r#"two Apply {"f:spec":{"f:paused":{},"f:replicas":{}}}"#,
         ]
     );
-    let refused = story.apply(
+    let rejected = scenario.apply(
         "one",
         json!({"spec": {"replicas": 3, "selector": {"matchLabels": {"a": "c"}}, "paused": false}}),
         false,
     );
     assert_eq!(
-        refused.expect_err("two owns them").to_string(),
+        rejected.expect_err("two owns them").to_string(),
         "Apply failed with 2 conflicts: conflicts with \"two\":\n- .spec.paused\n- .spec.replicas"
     );
 }
 
 #[test]
 fn lists_merge_by_their_keys() {
-    let mut story = Story::new("", "v1", "Pod");
+    let mut scenario = Scenario::new("", "v1", "Pod");
     let spec = |containers: Value| json!({"spec": {"containers": containers}});
-    story
+    scenario
         .apply(
             "one",
             spec(json!([{"name": "a", "image": "1"}, {"name": "b", "image": "1"}])),
             false,
         )
         .expect("creates");
-    story
+    scenario
         .apply(
             "two",
             spec(json!([{"name": "c", "image": "1"}, {"name": "a", "stdin": true}])),
             false,
         )
         .expect("adds");
-    let names = |story: &Story| {
-        let list = story.get("/spec/containers");
+    let names = |scenario: &Scenario| {
+        let list = scenario.get("/spec/containers");
         list.as_array()
             .expect("a list")
             .iter()
             .map(|c| c["name"].as_str().expect("named").to_owned())
             .collect::<String>()
     };
-    assert_eq!(names(&story), "cab");
-    story
+    assert_eq!(names(&scenario), "cab");
+    scenario
         .apply("one", spec(json!([{"name": "b", "image": "1"}])), false)
         .expect("lets a go");
     // Two still owns item a, so that only one's image of it goes.
-    assert_eq!(names(&story), "cab");
+    assert_eq!(names(&scenario), "cab");
     assert_eq!(
-        story.get("/spec/containers/1"),
+        scenario.get("/spec/containers/1"),
         json!({"name": "a", "stdin": true, "resources": {}})
     );
-    story
+    scenario
         .apply("two", spec(json!([{"name": "c", "image": "1"}])), false)
         .expect("lets a go too");
-    assert_eq!(names(&story), "cb");
+    assert_eq!(names(&scenario), "cb");
     assert_eq!(
-        story.owners()[1],
+        scenario.owners()[1],
         r#"two Apply {"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:image":{},"f:name":{}}}}}"#
     );
 }
 
 #[test]
 fn sets_atomic_fields_and_ports() {
-    let mut story = Story::new("", "v1", "Service");
-    story
+    let mut scenario = Scenario::new("", "v1", "Service");
+    scenario
         .apply("one", json!({"metadata": {"finalizers": ["x/1"]}, "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}}), false)
         .expect("creates");
     assert_eq!(
-        story.owners(),
+        scenario.owners(),
         [concat!(
             r#"one Apply {"f:metadata":{"f:finalizers":{"v:\"x/1\"":{}}},"f:spec":{"f:ports":"#,
             r#"{"k:{\"port\":80,\"protocol\":\"TCP\"}":{".":{},"f:port":{}}},"f:selector":{}}}"#
         )]
     );
-    let refused = story
+    let rejected = scenario
         .apply("two", json!({"spec": {"selector": {"c": "d"}}}), false)
         .expect_err("a selector is one field");
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         r#"Apply failed with 1 conflict: conflict with "one": .spec.selector"#
     );
-    story
+    scenario
         .apply("two", json!({"metadata": {"finalizers": ["x/2"]}}), false)
         .expect("adds to the set");
-    assert_eq!(story.get("/metadata/finalizers"), json!(["x/1", "x/2"]));
+    assert_eq!(scenario.get("/metadata/finalizers"), json!(["x/1", "x/2"]));
 }
 
 #[test]
 fn updates_take_what_they_change() {
-    let mut story = Story::new("apps", "v1", "Deployment");
-    story
+    let mut scenario = Scenario::new("apps", "v1", "Deployment");
+    scenario
         .apply(
             "one",
             json!({"spec": {"replicas": 1, "paused": true}}),
             false,
         )
         .expect("creates");
-    story.update("scaler", "", |object| object["spec"]["replicas"] = 5.into());
-    story.update("controller", "status", |object| {
+    scenario.update("scaler", "", |object| object["spec"]["replicas"] = 5.into());
+    scenario.update("controller", "status", |object| {
         object["status"] = json!({"replicas": 5})
     });
     assert_eq!(
-        story.owners(),
+        scenario.owners(),
         [
             r#"one Apply {"f:spec":{"f:paused":{}}}"#,
             r#"scaler Update {"f:spec":{"f:replicas":{}}}"#,
             r#"controller Updatestatus {"f:status":{"f:replicas":{}}}"#,
         ]
     );
-    let refused = story
+    let rejected = scenario
         .apply(
             "one",
             json!({"spec": {"replicas": 1, "paused": true}}),
@@ -309,63 +309,63 @@ fn updates_take_what_they_change() {
         )
         .expect_err("scaler owns it");
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         r#"Apply failed with 1 conflict: conflict with "scaler" using apps/v1: .spec.replicas"#
     );
-    story.update("one", "", |object| {
+    scenario.update("one", "", |object| {
         object["spec"]
             .as_object_mut()
             .expect("an object")
             .shift_remove("replicas");
     });
     assert_eq!(
-        story.owners().len(),
+        scenario.owners().len(),
         2,
         "nobody owns a removed field: {:?}",
-        story.owners()
+        scenario.owners()
     );
 }
 
 #[test]
 fn created_objects_are_tracked_and_may_be_reset() {
-    let mut story = Story::new("", "v1", "ConfigMap");
-    story.update("kubectl-create", "", |object| {
+    let mut scenario = Scenario::new("", "v1", "ConfigMap");
+    scenario.update("kubectl-create", "", |object| {
         object["data"] = json!({"a": "1"})
     });
     assert_eq!(
-        story.owners(),
+        scenario.owners(),
         [r#"kubectl-create Update {"f:data":{".":{},"f:a":{}}}"#]
     );
-    story.update("reset", "", |object| {
+    scenario.update("reset", "", |object| {
         object["metadata"]["managedFields"] = json!([{}])
     });
-    assert_eq!(story.owners(), Vec::<String>::new());
-    story.update("untracked", "", |object| object["data"] = json!({"a": "2"}));
-    assert_eq!(story.owners(), Vec::<String>::new());
-    story
+    assert_eq!(scenario.owners(), Vec::<String>::new());
+    scenario.update("untracked", "", |object| object["data"] = json!({"a": "2"}));
+    assert_eq!(scenario.owners(), Vec::<String>::new());
+    scenario
         .apply("one", json!({"data": {"b": "1"}}), false)
         .expect("applies");
-    assert_eq!(story.owners().len(), 2, "{:?}", story.owners());
+    assert_eq!(scenario.owners().len(), 2, "{:?}", scenario.owners());
     assert!(
-        story.owners()[1].starts_with("before-first-apply Update"),
+        scenario.owners()[1].starts_with("before-first-apply Update"),
         "{:?}",
-        story.owners()
+        scenario.owners()
     );
 }
 
 #[test]
 fn kubectl_moves_from_client_side_apply() {
-    let mut story = Story::new("", "v1", "ConfigMap");
-    let last = story.object(json!({"data": {"a": "1"}})).to_string();
-    story.update("kubectl-client-side-apply", "", |object| {
+    let mut scenario = Scenario::new("", "v1", "ConfigMap");
+    let last = scenario.object(json!({"data": {"a": "1"}})).to_string();
+    scenario.update("kubectl-client-side-apply", "", |object| {
         object["data"] = json!({"a": "1"});
         object["metadata"]["annotations"] = json!({LAST_APPLIED: last});
     });
-    story
+    scenario
         .apply("kubectl", json!({"data": {"a": "2"}}), false)
         .expect("its own field");
-    assert_eq!(story.get("/data/a"), "2");
-    let annotation = story.get("/metadata/annotations")[LAST_APPLIED]
+    assert_eq!(scenario.get("/data/a"), "2");
+    let annotation = scenario.get("/metadata/annotations")[LAST_APPLIED]
         .as_str()
         .expect("kept")
         .to_owned();
@@ -378,47 +378,47 @@ fn kubectl_moves_from_client_side_apply() {
 
 #[test]
 fn what_the_server_set_outlives_the_move_from_client_side_apply() {
-    let mut story = Story::new("batch", "v1", "Job");
+    let mut scenario = Scenario::new("batch", "v1", "Job");
     let config =
         json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "x"}]}}}});
-    let last = story.object(config.clone()).to_string();
-    story.update("reset", "", |object| {
+    let last = scenario.object(config.clone()).to_string();
+    scenario.update("reset", "", |object| {
         object["spec"] = config["spec"].clone();
         object["spec"]["selector"] = json!({"matchLabels": {"uid": "u"}});
         object["spec"]["template"]["metadata"] = json!({"labels": {"uid": "u"}});
         object["metadata"]["annotations"] = json!({LAST_APPLIED: last});
     });
-    story.update("reset", "", |object| {
+    scenario.update("reset", "", |object| {
         object["metadata"]["managedFields"] = json!([{}])
     });
-    story
+    scenario
         .apply("kubectl", config.clone(), false)
         .expect("its own");
-    let owners = story.owners();
+    let owners = scenario.owners();
     assert!(owners[1].starts_with(CLIENT_SIDE_APPLY), "{owners:?}");
     assert!(!owners[1].contains("f:selector"), "{owners:?}");
     // As kubectl moves: the entry becomes one of the server's apply, and it applies again.
-    story.update("kubectl", "", |object| {
+    scenario.update("kubectl", "", |object| {
         let list = &mut object["metadata"]["managedFields"];
         let mut moved = list[1].take();
         moved["manager"] = "kubectl".into();
         moved["operation"] = "Apply".into();
         *list = json!([moved]);
     });
-    story.apply("kubectl", config, false).expect("its own");
-    assert_eq!(story.get("/spec/selector/matchLabels/uid"), "u");
-    assert_eq!(story.get("/spec/template/metadata/labels/uid"), "u");
+    scenario.apply("kubectl", config, false).expect("its own");
+    assert_eq!(scenario.get("/spec/selector/matchLabels/uid"), "u");
+    assert_eq!(scenario.get("/spec/template/metadata/labels/uid"), "u");
 }
 
 #[test]
 fn old_updates_are_merged() {
-    let mut story = Story::new("", "v1", "ConfigMap");
+    let mut scenario = Scenario::new("", "v1", "ConfigMap");
     for index in 0..14 {
-        story.update(&format!("m{index:02}"), "", |object| {
+        scenario.update(&format!("m{index:02}"), "", |object| {
             object["data"][format!("k{index}")] = "v".into()
         });
     }
-    let owners = story.owners();
+    let owners = scenario.owners();
     assert_eq!(owners.len(), MAX_UPDATE_MANAGERS, "{owners:?}");
     assert!(
         owners[0].starts_with("ancient-changes Update"),
@@ -431,8 +431,8 @@ fn old_updates_are_merged() {
 }
 
 #[test]
-fn refusals_speak_as_upstream() {
-    let mut story = Story::new("apps", "v1", "Deployment");
+fn rejections_are_worded_as_upstreams() {
+    let mut scenario = Scenario::new("apps", "v1", "Deployment");
     for (config, expect) in [
         (
             json!({"spec": {"foo": 1}}),
@@ -451,7 +451,7 @@ fn refusals_speak_as_upstream() {
             ".spec.template.spec.containers: duplicate entries for key [name=\"a\"]",
         ),
     ] {
-        let error = story
+        let error = scenario
             .apply("one", config, false)
             .expect_err("refused")
             .to_string();
@@ -460,7 +460,7 @@ fn refusals_speak_as_upstream() {
             format!("failed to create typed patch object (/a; apps/v1, Kind=Deployment): {expect}")
         );
     }
-    let error = story
+    let error = scenario
         .apply("one", json!({"apiVersion": "apps/v2"}), false)
         .expect_err("refused")
         .to_string();
@@ -468,7 +468,7 @@ fn refusals_speak_as_upstream() {
         error,
         "Incorrect version specified in apply patch. Specified patch version: apps/v2, expected: apps/v1"
     );
-    let error = story
+    let error = scenario
         .apply("one", json!({"metadata": {"managedFields": []}}), false)
         .expect_err("refused")
         .to_string();

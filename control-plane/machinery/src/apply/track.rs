@@ -7,22 +7,22 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value};
 
 use super::compare::compare;
+use super::fast_path::{Change, OwnershipChange};
 use super::field_set::FieldSet;
-use super::managed::{self, Manager, Managers, Owned};
-use super::renewal::{Change, Touch};
+use super::managed::{self, Manager, Managers, VersionedSet};
 use super::updater::Updater;
 use super::versions::OtherVersion;
-use super::{ApplyError, ObjectType, Writer, put_list, take_managed_fields};
+use super::{ApplyError, FieldManager, ObjectType, put_list, take_managed_fields};
 use crate::lookup::same;
 use crate::meta::ObjectExt;
 
 /// Entries of updates that an object keeps; older ones are merged into one.
 pub(super) const MAX_UPDATE_MANAGERS: usize = 10;
 /// The manager of merged old entries.
-const ANCIENT: &str = "ancient-changes";
+const OLD_ENTRIES_MANAGER: &str = "ancient-changes";
 
 /// Fields that nobody owns: the object's identity and what the server alone sets.
-static NOBODY: LazyLock<FieldSet> = LazyLock::new(|| {
+static STRIPPED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     FieldSet::of_fields(&[
         &["apiVersion"],
         &["kind"],
@@ -44,7 +44,7 @@ static NOBODY: LazyLock<FieldSet> = LazyLock::new(|| {
 /// `live` is the stored object in the request's version, `None` for a create. Objects whose ownership is not tracked stay
 /// so. The request's own `managedFields` count where they are valid, so that clients can edit or reset them.
 pub fn update_managed_fields<T: ObjectType>(
-    writer: &Writer<'_, T>,
+    writer: &FieldManager<'_, T>,
     live: Option<&Value>,
     mut new: Value,
 ) -> Value {
@@ -58,18 +58,18 @@ pub fn update_managed_fields<T: ObjectType>(
 }
 
 fn after_create(
-    writer: &Writer<'_, impl ObjectType>,
+    writer: &FieldManager<'_, impl ObjectType>,
     new: &Value,
     theirs: Option<&Value>,
 ) -> Option<Value> {
     let empty = writer.object_type.empty();
-    if let Some(managers) = told(writer, theirs) {
+    if let Some(managers) = from_request(writer, theirs) {
         return encoded(tracked(writer, &empty, new, managers, writer.manager));
     }
     let changed = compare(writer.object_type.root(), &empty, new).ok()?;
-    let changed = changed.without(writer.reset).less(&NOBODY);
+    let changed = changed.without(writer.reset).less(&STRIPPED_FIELDS);
     let fields = changed.modified.union(changed.added);
-    let owned = Owned {
+    let owned = VersionedSet {
         fields,
         api_version: writer.api_version.to_owned(),
         time: Some(writer.now.to_owned()),
@@ -84,7 +84,7 @@ fn after_create(
 }
 
 fn after_update(
-    writer: &Writer<'_, impl ObjectType>,
+    writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
     new: &Value,
     theirs: Option<Value>,
@@ -94,7 +94,7 @@ fn after_update(
         return None;
     }
     let is_known = matches!((&theirs, known), (Some(theirs), Some(known)) if same(theirs, known));
-    if !is_known && let Some(managers) = told(writer, theirs.as_ref()) {
+    if !is_known && let Some(managers) = from_request(writer, theirs.as_ref()) {
         return updated(writer, live, new, managers);
     }
     let known = known?;
@@ -111,10 +111,10 @@ fn after_update(
     let mut others = (0..).zip(entries).filter(|(index, _)| Some(*index) != mine);
     let is_foreign = |entry: &Value| {
         let version = Updater(writer).version(entry.text(&["apiVersion"]));
-        matches!(version, OtherVersion::Same) && touch(entry) == Touch::Foreign
+        matches!(version, OtherVersion::Same) && touch(entry) == OwnershipChange::Foreign
     };
-    let renews = touched == Touch::Own && others.all(|(_, entry)| is_foreign(entry));
-    if touched != Touch::Nothing && !renews {
+    let renews = touched == OwnershipChange::Own && others.all(|(_, entry)| is_foreign(entry));
+    if touched != OwnershipChange::Nothing && !renews {
         let managers = managed::decode(Some(known)).ok()?;
         return updated(writer, live, new, managers);
     }
@@ -127,22 +127,22 @@ fn after_update(
     Some(list)
 }
 
-/// The list after an update. An update is not refused for its ownership: where a conversion fails, the fields of all
+/// The list after an update. An update is not rejected for its ownership: where a conversion fails, the fields of all
 /// managers are compared by their names in the request's version.
 fn updated<T: ObjectType>(
-    writer: &Writer<'_, T>,
+    writer: &FieldManager<'_, T>,
     live: &Value,
     new: &Value,
     managers: Managers,
 ) -> Option<Value> {
-    let converts = |owned: &Owned| {
+    let converts = |owned: &VersionedSet| {
         let version = Updater(writer).version(&owned.api_version);
         matches!(version, OtherVersion::Converted(_))
     };
     let before = managers.values().any(converts).then(|| managers.clone());
     let after = match (tracked(writer, live, new, managers, writer.manager), before) {
         (Err(_), Some(managers)) => {
-            let unconverted = Writer {
+            let unconverted = FieldManager {
                 versions: None,
                 ..*writer
             };
@@ -154,20 +154,28 @@ fn updated<T: ObjectType>(
 }
 
 /// What the write does to the fields of an entry of the list.
-fn touch(writer: &Writer<'_, impl ObjectType>, old: &Value, new: &Value, entry: &Value) -> Touch {
+fn touch(
+    writer: &FieldManager<'_, impl ObjectType>,
+    old: &Value,
+    new: &Value,
+    entry: &Value,
+) -> OwnershipChange {
     let change = Change {
         node: writer.object_type.root(),
         old,
         new,
         owned: entry.get("fieldsV1"),
         reset: Some(writer.reset),
-        nobodys: Some(&NOBODY),
+        nobodys: Some(&STRIPPED_FIELDS),
     };
     change.touch()
 }
 
-/// The owners that the request itself tells, where it may and they are valid.
-fn told(writer: &Writer<'_, impl ObjectType>, theirs: Option<&Value>) -> Option<Managers> {
+/// The owners that the request itself states, where it may and they are valid.
+fn from_request(
+    writer: &FieldManager<'_, impl ObjectType>,
+    theirs: Option<&Value>,
+) -> Option<Managers> {
     let theirs = theirs.filter(|_| writer.subresource.is_empty())?;
     let managers = managed::decode(Some(theirs)).ok()?;
     (!managers.is_empty()).then_some(managers)
@@ -179,7 +187,7 @@ fn encoded(managers: Result<Managers, ApplyError>) -> Option<Value> {
 
 /// Ownership after an update of `old` to `new`.
 pub(super) fn tracked(
-    writer: &Writer<'_, impl ObjectType>,
+    writer: &FieldManager<'_, impl ObjectType>,
     old: &Value,
     new: &Value,
     managers: Managers,
@@ -210,7 +218,7 @@ pub(super) fn strip(managers: &mut Managers, manager: &Manager) {
     let Some(owned) = managers.get_mut(manager) else {
         return;
     };
-    owned.fields = std::mem::take(&mut owned.fields).difference(&NOBODY);
+    owned.fields = std::mem::take(&mut owned.fields).difference(&STRIPPED_FIELDS);
     if owned.fields.is_empty() {
         managers.remove(manager);
     }
@@ -233,7 +241,7 @@ fn capped(mut managers: Managers) -> Managers {
         if left <= MAX_UPDATE_MANAGERS {
             break;
         }
-        let bucket = Manager::new(ANCIENT, false, &manager.api_version, "");
+        let bucket = Manager::new(OLD_ENTRIES_MANAGER, false, &manager.api_version, "");
         let Some(earlier) = first.get(&manager.api_version).and_then(Value::as_u64) else {
             first.insert(manager.api_version.clone(), index.into());
             continue;
@@ -284,7 +292,7 @@ mod tests {
     proptest! {
             /// What is seen at a glance is what all fields of all managers say.
             #[test]
-            fn the_quick_way_agrees_with_the_long_one(
+            fn the_fast_path_agrees_with_the_full_comparison(
                 writes in proptest::collection::vec(("[ab]", service()), 2..6),
             ) {
                 let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");
@@ -292,7 +300,7 @@ mod tests {
                 let mut live: Option<Value> = None;
                 for (second, (manager, new)) in writes.into_iter().enumerate() {
                     let now = format!("2026-01-01T00:00:{second:02}Z");
-                    let writer = Writer {
+                    let writer = FieldManager {
                         object_type,
                         api_version: "v1",
                         manager: &manager,

@@ -2,6 +2,8 @@
 //!
 //! A manager that changes a field takes it from the others. An applier that wants to, without force, meets a conflict; and
 //! what it applied last time and no longer does is removed if nobody else owns it.
+//!
+//! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/merge/update.go`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,26 +12,26 @@ use serde_json::Value;
 
 use super::compare::{Comparison, compare};
 use super::field_set::FieldSet;
-use super::managed::{Manager, Managers, Owned};
+use super::managed::{Manager, Managers, VersionedSet};
 use super::merge::{merge, remove};
 use super::path::show;
-use super::shape::Place;
+use super::shape::TypeRef;
 use super::versions::OtherVersion;
 use super::walk::fields_of;
-use super::{ApplyError, Conflict, ObjectType, Writer};
+use super::{ApplyError, Conflict, FieldManager, ObjectType};
 
-/// Bytes of conflicts that are told of one apply; the rest is counted.
+/// Bytes of conflicts that are reported of one apply; the rest is counted.
 const MAX_CONFLICT_BYTES: usize = 256 * 1024;
 
 /// What a manager may take from others without a conflict.
 #[derive(Clone, Copy)]
-pub(super) enum MayTake<'a> {
+pub(super) enum ConflictPolicy<'a> {
     All,
     Only(&'a FieldSet),
 }
 
 /// Works out the ownership after one write.
-pub(super) struct Updater<'w, 'a, T>(pub(super) &'w Writer<'a, T>);
+pub(super) struct Updater<'w, 'a, T>(pub(super) &'w FieldManager<'a, T>);
 
 /// A version in which fields are named.
 #[derive(Clone, Copy)]
@@ -38,7 +40,7 @@ struct Version<'v, P> {
     root: P,
 }
 
-impl<P: Place> Version<'_, P> {
+impl<P: TypeRef> Version<'_, P> {
     /// The fields of an object, with the structs that hold them.
     fn fields(self, object: &Value) -> FieldSet {
         fields_of(self.root, object).with_named_fields(self.root)
@@ -62,7 +64,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         mut managers: Managers,
         manager: &Manager,
     ) -> Result<Managers, ApplyError> {
-        let comparison = self.take(live, new, &mut managers, manager, MayTake::All)?;
+        let comparison = self.take(live, new, &mut managers, manager, ConflictPolicy::All)?;
         let mine = managers.remove(manager).unwrap_or_default().fields;
         let fields = mine
             .difference(&comparison.removed)
@@ -82,7 +84,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         config: &Value,
         mut managers: Managers,
         manager: &Manager,
-        may_take: MayTake<'_>,
+        may_take: ConflictPolicy<'_>,
     ) -> Result<(Value, Managers), ApplyError> {
         let root = self.requested().root;
         let merged = merge(root, live, config)
@@ -110,15 +112,15 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         }
     }
 
-    fn owned(&self, fields: FieldSet, time: Option<String>) -> Owned {
-        Owned {
+    fn owned(&self, fields: FieldSet, time: Option<String>) -> VersionedSet {
+        VersionedSet {
             fields,
             api_version: self.0.api_version.to_owned(),
             time,
         }
     }
 
-    fn requested(&self) -> Version<'a, T::Place> {
+    fn requested(&self) -> Version<'a, T::TypeRef> {
         Version {
             api_version: self.0.api_version,
             root: self.0.object_type.root(),
@@ -126,7 +128,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     }
 
     /// The version in which the fields of a manager of `api_version` are named; `None` if it was removed.
-    fn resolve<'v>(&self, api_version: &'v str) -> Option<Version<'v, T::Place>>
+    fn resolve<'v>(&self, api_version: &'v str) -> Option<Version<'v, T::TypeRef>>
     where
         'a: 'v,
     {
@@ -157,7 +159,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         &self,
         live: &Value,
         new: &Value,
-        version: Version<'_, T::Place>,
+        version: Version<'_, T::TypeRef>,
     ) -> Result<Comparison, ApplyError> {
         let failed = |what: &str, error| ApplyError::Internal(format!("failed to {what}: {error}"));
         // Both are asked for before either can fail, so that a webhook gets them in one call.
@@ -177,7 +179,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         new: &Value,
         managers: &mut Managers,
         manager: &Manager,
-        may_take: MayTake<'_>,
+        may_take: ConflictPolicy<'_>,
     ) -> Result<Comparison, ApplyError> {
         managers.retain(|_, owned| self.resolve(&owned.api_version).is_some());
         let requested = self.compare(live, new, self.requested())?;
@@ -199,14 +201,14 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
             let comparison = converted.get(&owned.api_version).unwrap_or(&requested);
             let modified = owned.fields.intersection(&comparison.modified);
             let lost = modified.union(owned.fields.intersection(&comparison.added));
-            if let MayTake::Only(free) = may_take {
+            if let ConflictPolicy::Only(free) = may_take {
                 conflicts.add(other, &lost.clone().difference(free));
             }
             owned.fields = std::mem::take(&mut owned.fields)
                 .difference(&lost)
                 .difference(&comparison.removed);
         }
-        conflicts.refuse()?;
+        conflicts.reject()?;
         managers.retain(|_, owned| !owned.fields.is_empty());
         Ok(requested)
     }
@@ -217,13 +219,13 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         &self,
         merged: &Value,
         managers: &Managers,
-        last: &Owned,
+        last: &VersionedSet,
     ) -> Result<Option<Value>, String> {
         let applied_in = self.resolve(&last.api_version);
         let Some(own) = applied_in.filter(|_| !last.fields.is_empty()) else {
             return Ok(None);
         };
-        let mut owned: BTreeMap<&str, (Version<'_, T::Place>, FieldSet)> = BTreeMap::new();
+        let mut owned: BTreeMap<&str, (Version<'_, T::TypeRef>, FieldSet)> = BTreeMap::new();
         for manager in managers.values() {
             if let Some(version) = self.resolve(&manager.api_version) {
                 let entry = owned.entry(version.api_version);
@@ -270,10 +272,10 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     }
 }
 
-/// The fields that others own, as far as they are told.
+/// The fields that others own, as far as they are reported.
 #[derive(Default)]
 struct Conflicts {
-    told: Vec<Conflict>,
+    from_request: Vec<Conflict>,
     bytes: usize,
     more: usize,
 }
@@ -292,19 +294,19 @@ impl Conflicts {
             let path = show(path);
             self.bytes += manager.len() + path.len();
             let manager = manager.clone();
-            self.told.push(Conflict { manager, path });
+            self.from_request.push(Conflict { manager, path });
         });
     }
 
-    fn refuse(mut self) -> Result<(), ApplyError> {
-        if let (1.., Some(last)) = (self.more, self.told.last()) {
+    fn reject(mut self) -> Result<(), ApplyError> {
+        if let (1.., Some(last)) = (self.more, self.from_request.last()) {
             let manager = last.manager.clone();
             let path = format!("... and {} more fields", self.more);
-            self.told.push(Conflict { manager, path });
+            self.from_request.push(Conflict { manager, path });
         }
-        match self.told.is_empty() {
+        match self.from_request.is_empty() {
             true => Ok(()),
-            false => Err(ApplyError::Conflicts(self.told)),
+            false => Err(ApplyError::Conflicts(self.from_request)),
         }
     }
 }

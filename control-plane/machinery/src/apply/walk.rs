@@ -6,15 +6,15 @@ use serde_json::Value;
 
 use super::field_set::{Entry, FieldSet};
 use super::path::PathElement;
-use super::shape::{Place, Shape};
+use super::shape::{Shape, TypeRef};
 use crate::status::{MAX_SHOWN_BYTES, shown};
 
 /// Every field that the object states: leaves, items of associative lists, entries of maps, empty structs.
-pub(super) fn fields_of(node: impl Place, value: &Value) -> FieldSet {
+pub(super) fn fields_of(node: impl TypeRef, value: &Value) -> FieldSet {
     collect(node, value).below
 }
 
-fn collect(node: impl Place, value: &Value) -> Entry {
+fn collect(node: impl TypeRef, value: &Value) -> Entry {
     let (mut member, mut below) = (false, Vec::new());
     match (node.shape(value), value) {
         (Shape::Scalar | Shape::List { atomic: true } | Shape::Map { atomic: true }, _) => {
@@ -46,11 +46,11 @@ fn collect(node: impl Place, value: &Value) -> Entry {
     }
 }
 
-/// Errors that are told of one object.
+/// Errors that are reported of one object.
 const MAX_ERRORS: usize = 100;
 
 /// What does not fit the schema, each with its path: `.spec.foo: field not declared in schema`.
-pub(super) fn validate(node: impl Place, value: &Value) -> Result<(), String> {
+pub(super) fn validate(node: impl TypeRef, value: &Value) -> Result<(), String> {
     let mut errors = Vec::new();
     check(node, value, &mut Vec::new(), &mut errors);
     match errors.len() {
@@ -60,7 +60,7 @@ pub(super) fn validate(node: impl Place, value: &Value) -> Result<(), String> {
     }
 }
 
-fn check(node: impl Place, value: &Value, path: &mut Vec<PathElement>, errors: &mut Vec<String>) {
+fn check(node: impl TypeRef, value: &Value, path: &mut Vec<PathElement>, errors: &mut Vec<String>) {
     if errors.len() >= MAX_ERRORS {
         return;
     }
@@ -128,14 +128,14 @@ fn check(node: impl Place, value: &Value, path: &mut Vec<PathElement>, errors: &
 }
 
 /// Lists and maps in a value that cannot be merged with others, by their paths.
-pub(super) fn atomic_places(node: impl Place, value: &Value) -> Vec<String> {
+pub(super) fn atomic_paths(node: impl TypeRef, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
     find_atomic(node, value, &mut Vec::new(), &mut found);
     found
 }
 
 fn find_atomic(
-    node: impl Place,
+    node: impl TypeRef,
     value: &Value,
     path: &mut Vec<PathElement>,
     found: &mut Vec<String>,

@@ -82,14 +82,14 @@ fn metric(spec: &Value, status: Option<&Value>) -> String {
         Some(status) => cells::shown_or(status, &["current", name], UNKNOWN),
         None => UNKNOWN.to_owned(),
     };
-    let wanted = |name: &str| cells::shown_or(spec, &[field, "target", name], UNKNOWN);
+    let expected = |name: &str| cells::shown_or(spec, &[field, "target", name], UNKNOWN);
     if of_resource {
         let name = spec.text(&[field, "name"]);
         if target("averageValue").is_some() {
             return format!(
                 "{name}: {}/{}",
                 current("averageValue"),
-                wanted("averageValue")
+                expected("averageValue")
             );
         }
         let percent = |text: String| {
@@ -106,13 +106,13 @@ fn metric(spec: &Value, status: Option<&Value>) -> String {
         return format!("{name}: {}/{goal}", percent(current("averageUtilization")));
     }
     match (field, target("averageValue")) {
-        ("pods", _) => format!("{}/{}", current("averageValue"), wanted("averageValue")),
+        ("pods", _) => format!("{}/{}", current("averageValue"), expected("averageValue")),
         (_, Some(_)) => format!(
             "{}/{} (avg)",
             current("averageValue"),
-            wanted("averageValue")
+            expected("averageValue")
         ),
-        (_, None) => format!("{}/{}", current("value"), wanted("value")),
+        (_, None) => format!("{}/{}", current("value"), expected("value")),
     }
 }
 

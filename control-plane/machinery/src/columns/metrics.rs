@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::cells;
 use super::{ColumnSet, NAME};
+use crate::Quantity;
 use crate::meta::ObjectExt;
-use crate::quantity::Quantity;
 use crate::table::Column;
 
 const RESOURCES: [&str; 2] = ["cpu", "memory"];

@@ -194,7 +194,10 @@ pub(super) static CSI_DRIVER: ColumnSet = ColumnSet::new(
     &[
         NAME,
         Column::boolean("AttachRequired", "Whether volumes must be attached."),
-        Column::boolean("PodInfoOnMount", "Whether the driver is told about pods."),
+        Column::boolean(
+            "PodInfoOnMount",
+            "Whether the driver receives pod information on mount.",
+        ),
         Column::boolean("StorageCapacity", "Whether the driver reports capacity."),
         Column::text("TokenRequests", "Audiences of the tokens that it gets."),
         Column::boolean(

@@ -1,10 +1,10 @@
-//! Compares discovery with what Kubernetes 1.36 answers, where that data is at hand.
+//! Compares discovery with what Kubernetes 1.36 returns, where that data is at hand.
 
 use serde_json::Value;
 
 use super::*;
 
-/// Golden discovery documents, or `None` where the folder is absent.
+/// Golden discovery documents, or `None` where the directory is absent.
 fn golden(file: &str) -> Option<Value> {
     let folder = skip::outside_data("kubernetes/discovery")?;
     let text = std::fs::read(folder.join(file)).ok()?;
@@ -105,7 +105,7 @@ fn single_group_equals_upstreams() {
 }
 
 #[test]
-fn figures_are_served_as_metrics_server_serves_them() {
+fn metrics_are_served_as_metrics_server_serves_them() {
     let document = api_resource_list(&KindTable::builtin(), "metrics.k8s.io", "v1beta1");
     let found = serde_json::to_value(document.expect("served")).expect("plain data");
     let resource = |name: &str, namespaced: bool, kind: &str| {

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// Lines shown before and after a change.
 const CONTEXT: usize = 3;
-/// From so many lines on, those that come up often are no places to start a match from.
+/// From so many lines on, those that come up often are no positions to start a match from.
 const POPULAR_FROM: usize = 200;
 /// Lines and pairs of equal lines that are looked at; what is left then counts as different. Ordinary objects have thousands.
 const PAIRS_LIMIT: usize = 4_000_000;
@@ -134,7 +134,7 @@ struct Change {
     b: Range<usize>,
 }
 
-/// What lies between the runs, and at the ends.
+/// What is between the runs, and at the ends.
 fn changes(runs: &[Run], a_end: usize, b_end: usize) -> Vec<Change> {
     let (mut a, mut b) = (0, 0);
     let end = Run {
@@ -168,7 +168,7 @@ fn write_hunk(out: &mut String, a: &[&str], b: &[&str], hunk: &[Change]) {
     let after = CONTEXT.min(a.len() - last.a.end);
     let old = first.a.start - before..last.a.end + after;
     let new = first.b.start - before..last.b.end + after;
-    writeln!(out, "@@ -{} +{} @@", place(&old), place(&new))
+    writeln!(out, "@@ -{} +{} @@", hunk_range(&old), hunk_range(&new))
         .expect("writing to a String does not fail");
     let mut at = old.start;
     for change in hunk {
@@ -189,7 +189,7 @@ fn lines(out: &mut String, sign: char, lines: &[&str]) {
 }
 
 /// First line and number of lines; of none, the line before.
-fn place(range: &Range<usize>) -> String {
+fn hunk_range(range: &Range<usize>) -> String {
     match range.len() {
         1 => (range.start + 1).to_string(),
         0 => format!("{},0", range.start),

@@ -41,11 +41,6 @@ impl Verb {
             Verb::Watch => "watch",
         }
     }
-
-    /// Whether the verb changes objects.
-    pub fn is_write(self) -> bool {
-        !matches!(self, Verb::Get | Verb::List | Verb::Watch)
-    }
 }
 
 impl fmt::Display for Verb {

@@ -1,4 +1,4 @@
-//! What nodes and pods use (`metrics.k8s.io`): answered from the figures of the nodes' agents, never stored.
+//! What nodes and pods use (`metrics.k8s.io`): served from the node agents' metrics, never stored.
 
 use super::row::{cluster, namespaced};
 use crate::kind::{Kind, Verb, Verbs};

@@ -1,4 +1,4 @@
-//! Kinds that are questions: who am I, what may I do. They are answered and never stored.
+//! Kinds that are questions: who am I, what may I do. They are computed and never stored.
 
 use super::row::review;
 use crate::kind::Kind;

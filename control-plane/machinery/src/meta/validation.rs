@@ -1,6 +1,8 @@
 //! Validation of metadata, which is the same for every kind.
 //!
 //! The rule for names is the kind's own and handed in. Follows upstream's `apimachinery/pkg/api/validation`.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/validation/objectmeta.go`.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -37,7 +39,7 @@ impl NameOf<'_> {
     }
 }
 
-/// Errors in the metadata of an object that is to be created. `name_errors` are the sentences about a name, or about what
+/// Errors in the metadata of an object that is to be created. `name_errors` are the messages about a name, or about what
 /// a name was made from (`generateName`).
 pub fn validate_meta_create(
     object: &Value,

@@ -1,4 +1,6 @@
 //! Names made from `generateName`.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/names`.
 
 /// Random characters at the end of a generated name.
 pub const GENERATED_SUFFIX_LENGTH: usize = 5;

@@ -31,7 +31,7 @@ pub fn custom_definition_name(group: &str, version: &str, kind: &str) -> String 
     format!("{}.{version}.{kind}", domain.join("."))
 }
 
-/// The published sentence about a field of a built-in type. It is looked up in packed text: keep the answer.
+/// The published description about a field of a built-in type. It is looked up in packed text: cache the result.
 pub fn field_description(definition: &str, field: &str) -> Option<String> {
     let mut text = super::descriptions::Descriptions::load().definition(definition);
     text.fields.remove(field)
@@ -69,7 +69,7 @@ impl CustomKind<'_> {
     fn paths(&self) -> Vec<(String, Value)> {
         let (group, version) = (self.group, self.version);
         let mut paths = kind_paths(&self.row(), GroupVersion { group, version });
-        // Upstream tells nothing of the deprecated paths for watches here.
+        // Upstream reports nothing of the deprecated paths for watches here.
         paths.retain(|(path, _)| !path.contains("/watch/"));
         paths
     }
@@ -94,22 +94,22 @@ pub fn write_custom_openapi_v3(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let schema = Schema::global();
-    let mut wanted = BTreeSet::new();
+    let mut expected = BTreeSet::new();
     out.write_all(
         br#"{"openapi":"3.0.0","info":{"title":"Kubernetes CRD Swagger","version":"v0.1.0"},"paths":{"#,
     )?;
     let paths = kinds.iter().flat_map(CustomKind::paths);
     for (index, (path, mut item)) in paths.enumerate() {
-        collect_references(schema, &mut item, &mut wanted);
+        collect_references(schema, &mut item, &mut expected);
         write_entry(out, index, &path, &item)?;
     }
     out.write_all(br#"},"components":{"schemas":{"#)?;
     for (index, (name, definition)) in definitions.iter().enumerate() {
-        collect_references(schema, &mut definition.clone(), &mut wanted);
+        collect_references(schema, &mut definition.clone(), &mut expected);
         write_entry(out, index, name, definition)?;
     }
     let writer = Writer::new(schema, Dialect::V3, Some((group, version)));
-    for (index, id) in closure(schema, wanted).into_iter().enumerate() {
+    for (index, id) in closure(schema, expected).into_iter().enumerate() {
         let definition = writer.definition(id);
         let name = schema.definition(id).name;
         write_entry(out, definitions.len() + index, name, &definition)?;

@@ -222,7 +222,7 @@ impl<'a> Writer<'a> {
         json!({"$ref": pointer(self.dialect, name)})
     }
 
-    /// The sentences of a definition. The crate has none for lists: those are the same for every kind.
+    /// The descriptions of a definition. The crate has none for lists: those are the same for every kind.
     fn text(&self, definition: &Definition) -> DefinitionText {
         let mut text = self.descriptions.definition(definition.name);
         let list_of = definition.short_name().strip_suffix("List");

@@ -1,4 +1,4 @@
-//! The sentences that describe types and fields: the k8s-openapi crate's, packed (see `data/README.md`).
+//! The descriptions that describe types and fields: the k8s-openapi crate's, packed (see `data/README.md`).
 //!
 //! They are inflated for each document that is written and dropped after it, because the text is most of a megabyte and
 //! needed rarely.
@@ -8,10 +8,10 @@ use std::io::Read;
 
 static PACKED: &[u8] = include_bytes!("../../data/descriptions.txt.gz");
 
-/// All sentences, by definition and field.
+/// All descriptions, by definition and field.
 pub(super) struct Descriptions {
     text: String,
-    /// Definition name to the place of its first line.
+    /// Definition name to the location of its first line.
     definitions: HashMap<String, usize>,
 }
 
@@ -35,7 +35,7 @@ impl Descriptions {
         Descriptions { text, definitions }
     }
 
-    /// The sentences of a definition and its fields.
+    /// The descriptions of a definition and its fields.
     pub(super) fn definition(&self, name: &str) -> DefinitionText {
         let mut found = DefinitionText::default();
         let Some(start) = self.definitions.get(name) else {
@@ -61,14 +61,14 @@ impl Descriptions {
     }
 }
 
-/// One definition's sentences.
+/// One definition's descriptions.
 #[derive(Default)]
 pub(super) struct DefinitionText {
     pub(super) own: Option<String>,
     pub(super) fields: HashMap<String, String>,
 }
 
-/// A number that changes with the sentences: the checksum in the packed data's trailer.
+/// A number that changes with the descriptions: the checksum in the packed data's trailer.
 pub(super) fn fingerprint() -> u64 {
     PACKED
         .last_chunk::<8>()

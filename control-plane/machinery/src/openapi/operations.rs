@@ -156,7 +156,7 @@ impl PathItem {
 
     fn add(&mut self, method: &'static str, operation: Value, queries: &[&'static str]) {
         let mut names: Vec<&'static str> = queries.to_vec();
-        // A parameter of the path is told apart from one of the query by its braces.
+        // A parameter of the path is distinguished from one of the query by its braces.
         let in_path = ["{name}", "{namespace}", "{path}"];
         names.extend(in_path.into_iter().filter(|name| self.path.contains(name)));
         names.sort_unstable();
@@ -460,7 +460,7 @@ fn subresource_items(
     items
 }
 
-/// A subresource that is a connection: its answer is no object.
+/// A subresource that is a connection: its response is no object.
 fn connect_item(
     subject: Subject<'_>,
     subresource: &Subresource,

@@ -24,7 +24,7 @@ const ROWS: &[Row] = &[
         "pretty",
         "string",
         "query",
-        "Whether the answer is indented.",
+        "Whether the response is indented.",
     ),
     (
         "dryRun",
@@ -42,7 +42,7 @@ const ROWS: &[Row] = &[
         "fieldValidation",
         "string",
         "query",
-        "What unknown and duplicate fields cause: `Ignore` drops them, `Warn` drops them with a warning, `Strict` refuses.",
+        "What unknown and duplicate fields cause: `Ignore` drops them, `Warn` drops them with a warning, `Strict` rejects the request.",
     ),
     (
         "force",
@@ -108,7 +108,7 @@ const ROWS: &[Row] = &[
         "resourceVersion",
         "string",
         "query",
-        "The version of the collection from which the answer may or must be.",
+        "The version of the collection from which the response may or must be served.",
     ),
     (
         "resourceVersionMatch",

@@ -27,13 +27,13 @@ pub struct OpenApiParts {
 /// Those of the writer.
 pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -> io::Result<()> {
     let schema = Schema::global();
-    let mut wanted = BTreeSet::new();
+    let mut expected = BTreeSet::new();
     let mut index = 0;
     out.write_all(
         br#"{"swagger":"2.0","info":{"title":"Kubernetes","version":"v1.36.0"},"paths":{"#,
     )?;
     for_each_path(table, &mut |path, item| {
-        collect_references(schema, item, &mut wanted);
+        collect_references(schema, item, &mut expected);
         index += 1;
         write_entry(out, index - 1, path, item)
     })?;
@@ -42,7 +42,7 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
     }
     out.write_all(br#"},"definitions":{"#)?;
     let writer = Writer::new(schema, Dialect::V2, None);
-    for (index, id) in closure(schema, wanted).into_iter().enumerate() {
+    for (index, id) in closure(schema, expected).into_iter().enumerate() {
         write_entry(
             out,
             index,
@@ -62,10 +62,10 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
 /// (`application/com.github.proto-openapi.spec.v2@v1.0+protobuf`).
 pub fn openapi_v2_protobuf(table: &KindTable, more: &OpenApiParts) -> Vec<u8> {
     let schema = Schema::global();
-    let mut wanted = BTreeSet::new();
+    let mut expected = BTreeSet::new();
     let mut document = protobuf::Document::new("Kubernetes", "v1.36.0");
     for_each_path(table, &mut |path, item| {
-        collect_references(schema, item, &mut wanted);
+        collect_references(schema, item, &mut expected);
         document.path(path, item);
         Ok(())
     })
@@ -74,7 +74,7 @@ pub fn openapi_v2_protobuf(table: &KindTable, more: &OpenApiParts) -> Vec<u8> {
         document.path(path, item);
     }
     let writer = Writer::new(schema, Dialect::V2, None);
-    for id in closure(schema, wanted) {
+    for id in closure(schema, expected) {
         document.definition(schema.definition(id).name, &writer.definition(id));
     }
     for (name, definition) in &more.definitions {
@@ -120,7 +120,7 @@ pub(super) fn path_item(item: Value) -> Value {
             ("parameters", Value::Array(list)) => {
                 Value::Array(list.iter().map(parameter).collect())
             }
-            (_, Value::Object(operation)) => Value::Object(turn(operation)),
+            (_, Value::Object(operation)) => Value::Object(operation_to_v2(operation)),
             (_, other) => other,
         };
         out.insert(method, turned);
@@ -136,14 +136,14 @@ fn parameter(v3: &Value) -> Value {
     }
 }
 
-fn turn(mut operation: Map<String, Value>) -> Map<String, Value> {
+fn operation_to_v2(mut operation: Map<String, Value>) -> Map<String, Value> {
     let mut list: Vec<Value> = Vec::new();
     let mut consumes: Vec<Value> = vec!["*/*".into()];
     if let Some(body) = operation.shift_remove("requestBody") {
         let content = body["content"].as_object();
         let schema = content
             .and_then(|content| content.values().next())
-            .map(|first| turn_schema(&first["schema"]));
+            .map(|first| schema_to_v2(&first["schema"]));
         let mut parameter = json!({"in": "body", "name": "body", "schema": schema});
         if body["required"] == true {
             parameter["required"] = true.into();
@@ -162,7 +162,7 @@ fn turn(mut operation: Map<String, Value>) -> Map<String, Value> {
             let content = response["content"].as_object();
             let mut turned = json!({"description": response["description"]});
             if let Some((_, first)) = content.and_then(|content| content.iter().next()) {
-                turned["schema"] = turn_schema(&first["schema"]);
+                turned["schema"] = schema_to_v2(&first["schema"]);
             }
             for ty in content.into_iter().flat_map(Map::keys) {
                 if !produces.iter().any(|known| known == ty) {
@@ -181,7 +181,7 @@ fn turn(mut operation: Map<String, Value>) -> Map<String, Value> {
     operation
 }
 
-fn turn_schema(schema: &Value) -> Value {
+fn schema_to_v2(schema: &Value) -> Value {
     match schema["$ref"]
         .as_str()
         .and_then(|target| target.rsplit('/').next())

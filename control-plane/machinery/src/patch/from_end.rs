@@ -6,7 +6,7 @@ use json_patch::PatchOperation;
 use json_patch::jsonptr::{Pointer, PointerBuf};
 use serde_json::Value;
 
-/// The same operation with indices that count from the start. Those that lie before the start stay, and are refused later.
+/// The same operation with indices that count from the start. Those that are before the start stay, and are rejected later.
 pub(super) fn resolved<'o>(
     object: &Value,
     operation: &'o PatchOperation,

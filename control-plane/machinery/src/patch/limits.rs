@@ -1,26 +1,27 @@
 //! What a JSON patch may make of an object: ten thousand short operations can copy, push aside or nest without end.
 //!
-//! Each operation is looked at before it is carried out. The limits lie far above what patches of real objects do.
+//! Each operation is looked at before it is carried out. The limits are far above what patches of real objects do.
 
 use json_patch::PatchOperation;
 use json_patch::jsonptr::Pointer;
 use serde_json::Value;
 
+use super::PatchError;
 use crate::nesting::{MAX_DEPTH, depth};
 
 /// Bytes of JSON that the `copy` operations of one patch may add, upstream's `JSONPatchMaxCopyBytes`.
 const MAX_COPY_BYTES: usize = 3 * 1024 * 1024;
-/// Values that one patch may move, elements of lists that make room for others among them.
+/// Values that one patch may move, elements of lists that shift for others among them.
 const MAX_MOVED_VALUES: usize = 10_000_000;
 
 /// What the operations so far have done.
 #[derive(Default)]
-pub(super) struct Spent {
+pub(super) struct Usage {
     copied_bytes: usize,
     moved_values: usize,
 }
 
-impl Spent {
+impl Usage {
     /// Counts an operation that is about to be carried out on `object`. Paths that lead nowhere cost nothing here.
     ///
     /// # Errors
@@ -29,7 +30,7 @@ impl Spent {
         &mut self,
         object: &Value,
         operation: &PatchOperation,
-    ) -> Result<(), String> {
+    ) -> Result<(), PatchError> {
         let path = operation.path();
         match operation {
             PatchOperation::Test(_) => return Ok(()),
@@ -37,7 +38,7 @@ impl Spent {
             PatchOperation::Add(add) => self.nest(path, &add.value)?,
             PatchOperation::Replace(replace) => self.nest(path, &replace.value)?,
             PatchOperation::Move(from) => {
-                self.make_room(object, &from.from);
+                self.count_shifted(object, &from.from);
                 if let Some(value) = object.pointer(from.from.as_str()) {
                     self.nest(path, value)?;
                 }
@@ -49,38 +50,39 @@ impl Spent {
                 }
             }
         }
-        self.make_room(object, path);
+        self.count_shifted(object, path);
         if self.moved_values > MAX_MOVED_VALUES {
-            return Err(format!(
+            return Err(PatchError::Limit(format!(
                 "Unable to complete the patch, its operations move more than {MAX_MOVED_VALUES} values"
-            ));
+            )));
         }
         Ok(())
     }
 
-    fn copy(&mut self, value: &Value) -> Result<(), String> {
+    fn copy(&mut self, value: &Value) -> Result<(), PatchError> {
         let mut size = Size(self.copied_bytes);
-        serde_json::to_writer(&mut size, value).map_err(|error| error.to_string())?;
+        serde_json::to_writer(&mut size, value)
+            .map_err(|error| PatchError::Limit(error.to_string()))?;
         self.copied_bytes = size.0;
         if size.0 <= MAX_COPY_BYTES {
             return Ok(());
         }
-        Err(format!(
+        Err(PatchError::Limit(format!(
             "Unable to complete the copy, the accumulated size increase of copy is {}, exceeding the limit {MAX_COPY_BYTES}",
             size.0
-        ))
+        )))
     }
 
-    fn nest(&mut self, path: &Pointer, value: &Value) -> Result<(), String> {
+    fn nest(&mut self, path: &Pointer, value: &Value) -> Result<(), PatchError> {
         let above = path.as_str().bytes().filter(|byte| *byte == b'/').count();
         if above + depth(value, &mut self.moved_values) > MAX_DEPTH {
-            return Err("exceeded max depth".to_owned());
+            return Err(PatchError::Limit("exceeded max depth".to_owned()));
         }
         Ok(())
     }
 
     /// An element that is put into a list or taken out of it moves those behind it.
-    fn make_room(&mut self, object: &Value, path: &Pointer) {
+    fn count_shifted(&mut self, object: &Value, path: &Pointer) {
         let parent = path
             .split_back()
             .and_then(|(parent, _)| object.pointer(parent.as_str()));

@@ -10,8 +10,8 @@ use super::json::{Json, Text};
 use super::layout::{FIELDS_LIMIT, Layout, Slot, layout};
 use super::writer::Writer;
 use super::{DURATION, VERBS};
+use crate::parse_duration;
 use crate::schema::{Definition, DefinitionForm, Field, Schema, Type, TypeId, parse_time};
-use crate::time::SignedDuration;
 
 static NOTHING: Json<'static> = Json::Object(Vec::new());
 
@@ -177,7 +177,7 @@ fn duration(number: u16, json: Option<&Json<'_>>, out: &mut Writer) {
         Some(Json::Text(text)) => text.as_str(),
         _ => "0s",
     };
-    let nanos = text.parse().map_or(0, |d: SignedDuration| d.as_nanos());
+    let nanos = parse_duration(text).map_or(0, |d| d.as_nanos());
     let end = out.len();
     out.number(1, i64::try_from(nanos).unwrap_or(i64::MAX) as u64);
     out.close(number, end);
@@ -221,7 +221,7 @@ fn any(definition: &Definition, layout: &Layout, json: &Json<'_>, out: &mut Writ
         Type::Struct(
             layout
                 .schema
-                .expect("unions of schemas lie beside the schema"),
+                .expect("unions of schemas are defined beside the schema"),
         )
     };
     match (definition.short_name(), json) {

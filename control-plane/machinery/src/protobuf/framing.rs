@@ -15,7 +15,7 @@ const TAIL: [u8; 4] = [0x1a, 0, 0x22, 0];
 /// Tag of a list's items, and of what an envelope holds.
 const SECOND: u8 = 0x12;
 
-/// An object in protobuf form as clients get it, with the places of its parts.
+/// An object in protobuf form as clients get it, with the locations of its parts.
 #[derive(Clone, Debug, Default)]
 pub struct ProtobufObject {
     bytes: Bytes,
@@ -60,7 +60,7 @@ impl ProtobufObject {
         })
     }
 
-    /// All of it: an answer's body.
+    /// All of it: a response's body.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -76,7 +76,7 @@ impl ProtobufObject {
         &self.bytes[self.message..self.message + self.metadata]
     }
 
-    /// The object's `PartialObjectMetadata` in a version of `meta.k8s.io`: an answer's body.
+    /// The object's `PartialObjectMetadata` in a version of `meta.k8s.io`: a response's body.
     pub fn partial(&self, version: &str) -> Bytes {
         let api_version = META_V1.replace("v1", version);
         let metadata = self.metadata();

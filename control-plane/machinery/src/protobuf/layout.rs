@@ -49,32 +49,32 @@ fn of(schema: &Schema, definition: &Definition) -> Layout {
         "{}",
         definition.name
     );
-    let places = definition
+    let locations = definition
         .fields
         .iter()
         .enumerate()
         .filter_map(|(at, field)| {
-            let mut place: Vec<u16> = Vec::new();
+            let mut location: Vec<u16> = Vec::new();
             for step in field.inlined.into_iter().flat_map(|path| path.split(',')) {
-                place.push(step.rsplit_once(':')?.1.parse().ok()?);
+                location.push(step.rsplit_once(':')?.1.parse().ok()?);
             }
-            place.push(field.number);
+            location.push(field.number);
             // Number 0 is a struct that protobuf leaves out, or a type that has no such form.
-            (!place.contains(&0)).then_some((place, at as u8))
+            (!location.contains(&0)).then_some((location, at as u8))
         });
-    let mut places: Vec<(Vec<u16>, u8)> = places.collect();
-    places.sort_by(|a, b| b.cmp(a));
+    let mut locations: Vec<(Vec<u16>, u8)> = locations.collect();
+    locations.sort_by(|a, b| b.cmp(a));
     Layout {
-        slots: slots(&places, 0),
+        slots: slots(&locations, 0),
         schema: None,
     }
 }
 
 /// Fields with the numbers that lead to them, sorted; the first `depth` numbers are the same.
-fn slots(places: &[(Vec<u16>, u8)], depth: usize) -> Box<[Slot]> {
-    let groups = places.chunk_by(|(a, _), (b, _)| a[depth] == b[depth]);
+fn slots(locations: &[(Vec<u16>, u8)], depth: usize) -> Box<[Slot]> {
+    let groups = locations.chunk_by(|(a, _), (b, _)| a[depth] == b[depth]);
     let slot = |group: &[(Vec<u16>, u8)]| match group {
-        [(place, field)] if place.len() == depth + 1 => Slot::Field(*field),
+        [(location, field)] if location.len() == depth + 1 => Slot::Field(*field),
         _ => Slot::Inlined(group[0].0[depth], slots(group, depth + 1)),
     };
     groups.map(slot).collect()

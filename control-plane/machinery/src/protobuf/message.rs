@@ -38,24 +38,24 @@ struct Walk<'s> {
 }
 
 impl<'s> Walk<'s> {
-    /// `place` holds the field numbers of the structs that this message is inlined from: in JSON their fields are the
+    /// `location` holds the field numbers of the structs that this message is inlined from: in JSON their fields are the
     /// outer struct's own, in protobuf they are messages.
     fn fields(
         &self,
         definition: &'s Definition,
-        place: &mut Vec<u64>,
+        location: &mut Vec<u64>,
         bytes: &[u8],
         out: &mut Map<String, Value>,
     ) -> Result<(), ProtobufError> {
         let mut reader = Reader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            match find(definition, place, number) {
+            match find(definition, location, number) {
                 Found::Field(field) => self.field(definition, field, wire, out)?,
                 Found::Inlined => {
                     let Wire::Bytes(inner) = wire else { continue };
-                    place.push(number);
-                    self.fields(definition, place, inner, out)?;
-                    place.pop();
+                    location.push(number);
+                    self.fields(definition, location, inner, out)?;
+                    location.pop();
                 }
                 // A field of a later version.
                 Found::Nothing => {}
@@ -71,7 +71,7 @@ impl<'s> Walk<'s> {
         wire: Wire<'_>,
         out: &mut Map<String, Value>,
     ) -> Result<(), ProtobufError> {
-        let at = Place {
+        let at = Location {
             message: definition.name,
             field: field.name,
         };
@@ -139,7 +139,7 @@ impl<'s> Walk<'s> {
         &self,
         item: Type,
         wire: Wire<'_>,
-        at: Place,
+        at: Location,
         values: &mut Vec<Value>,
     ) -> Result<(), ProtobufError> {
         // Numbers may come packed.
@@ -157,7 +157,12 @@ impl<'s> Walk<'s> {
         Ok(())
     }
 
-    fn entry(&self, ty: Type, bytes: &[u8], at: Place) -> Result<(String, Value), ProtobufError> {
+    fn entry(
+        &self,
+        ty: Type,
+        bytes: &[u8],
+        at: Location,
+    ) -> Result<(String, Value), ProtobufError> {
         self.count()?;
         let mut key = String::new();
         let mut value = None;
@@ -183,7 +188,7 @@ impl<'s> Walk<'s> {
     }
 
     /// A list that is a map's value is a message of its own, with the items under number 1.
-    fn wrapped_list(&self, ty: Type, bytes: &[u8], at: Place) -> Result<Value, ProtobufError> {
+    fn wrapped_list(&self, ty: Type, bytes: &[u8], at: Location) -> Result<Value, ProtobufError> {
         let Type::List(list) = ty else {
             return Err(at.mismatch());
         };
@@ -198,7 +203,12 @@ impl<'s> Walk<'s> {
         Ok(Value::Array(values))
     }
 
-    fn value(&self, ty: Type, wire: Wire<'_>, at: Place) -> Result<Option<Value>, ProtobufError> {
+    fn value(
+        &self,
+        ty: Type,
+        wire: Wire<'_>,
+        at: Location,
+    ) -> Result<Option<Value>, ProtobufError> {
         let Type::Struct(id) = ty else {
             return scalar::read(ty, wire, at);
         };
@@ -226,13 +236,13 @@ impl<'s> Walk<'s> {
         &self,
         definition: &Definition,
         bytes: &[u8],
-        at: Place,
+        at: Location,
     ) -> Result<Option<Value>, ProtobufError> {
         let form = definition.short_name();
         let props = || {
             let package = &definition.name[..definition.name.len() - form.len()];
             let id = self.schema.named(&format!("{package}JSONSchemaProps"));
-            Type::Struct(id.expect("the union of schemas lies beside the schema"))
+            Type::Struct(id.expect("the union of schemas is defined beside the schema"))
         };
         let (mut result, mut list) = (None, Vec::new());
         let mut reader = Reader::new(bytes);
@@ -272,12 +282,12 @@ impl<'s> Walk<'s> {
 
 /// Where an error happened.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Location {
     message: &'static str,
     field: &'static str,
 }
 
-impl Place {
+impl Location {
     pub(super) fn mismatch(self) -> ProtobufError {
         ProtobufError::Mismatch {
             message: self.message,
@@ -307,11 +317,11 @@ enum Found<'d> {
     Nothing,
 }
 
-fn find<'d>(definition: &'d Definition, place: &[u64], number: u64) -> Found<'d> {
+fn find<'d>(definition: &'d Definition, location: &[u64], number: u64) -> Found<'d> {
     let mut result = Found::Nothing;
     for field in &definition.fields {
         let mut path = inlined_path(field);
-        if !place.iter().all(|step| path.next() == Some(*step)) {
+        if !location.iter().all(|step| path.next() == Some(*step)) {
             continue;
         }
         match path.next() {

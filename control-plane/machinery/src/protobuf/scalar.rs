@@ -5,13 +5,14 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::ProtobufError;
-use super::message::Place;
+use super::message::Location;
 use super::reader::{Reader, Wire};
+use crate::format_duration;
 use crate::schema::Type;
-use crate::time::{SignedDuration, format_duration, format_micro_time, format_time};
+use crate::time::{SignedDuration, format_micro_time, format_time};
 
 /// The JSON of one value; `None` for a time that is not set.
-pub(super) fn read(ty: Type, wire: Wire<'_>, at: Place) -> Result<Option<Value>, ProtobufError> {
+pub(super) fn read(ty: Type, wire: Wire<'_>, at: Location) -> Result<Option<Value>, ProtobufError> {
     Ok(Some(match (ty, wire) {
         (Type::String, Wire::Bytes(bytes)) => at.text(bytes)?.into(),
         (Type::Bytes, Wire::Bytes(bytes)) => base64::engine::general_purpose::STANDARD
@@ -29,7 +30,7 @@ pub(super) fn read(ty: Type, wire: Wire<'_>, at: Place) -> Result<Option<Value>,
     }))
 }
 
-pub(super) fn duration(wire: Wire<'_>, at: Place) -> Result<Value, ProtobufError> {
+pub(super) fn duration(wire: Wire<'_>, at: Location) -> Result<Value, ProtobufError> {
     let Wire::Bytes(bytes) = wire else {
         return Err(at.mismatch());
     };
@@ -43,7 +44,7 @@ pub(super) fn duration(wire: Wire<'_>, at: Place) -> Result<Value, ProtobufError
     Ok(format_duration(SignedDuration::from_nanos(nanos)).into())
 }
 
-fn quantity(bytes: &[u8], at: Place) -> Result<Value, ProtobufError> {
+fn quantity(bytes: &[u8], at: Location) -> Result<Value, ProtobufError> {
     let mut reader = Reader::new(bytes);
     let mut text = "0".to_owned();
     while let Some((number, wire)) = reader.next()? {
@@ -54,7 +55,7 @@ fn quantity(bytes: &[u8], at: Place) -> Result<Value, ProtobufError> {
     Ok(text.into())
 }
 
-fn int_or_string(bytes: &[u8], at: Place) -> Result<Value, ProtobufError> {
+fn int_or_string(bytes: &[u8], at: Location) -> Result<Value, ProtobufError> {
     let (mut is_text, mut int, mut text) = (false, 0, String::new());
     let mut reader = Reader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
@@ -68,7 +69,7 @@ fn int_or_string(bytes: &[u8], at: Place) -> Result<Value, ProtobufError> {
     Ok(if is_text { text.into() } else { int.into() })
 }
 
-fn time(ty: Type, bytes: &[u8], at: Place) -> Result<Option<Value>, ProtobufError> {
+fn time(ty: Type, bytes: &[u8], at: Location) -> Result<Option<Value>, ProtobufError> {
     // Go's zero time is no time.
     if bytes.is_empty() {
         return Ok(None);

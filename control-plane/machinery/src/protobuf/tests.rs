@@ -90,12 +90,12 @@ fn first_difference(path: &str, actual: &Value, expected: &Value) -> String {
             format!("{path}: null or absent")
         }
         (Value::Array(a), Value::Array(e)) if a.len() == e.len() => {
-            let place = a
+            let location = a
                 .iter()
                 .zip(e)
                 .position(|(a, e)| a != e)
                 .expect("they differ");
-            first_difference(&format!("{path}[{place}]"), &a[place], &e[place])
+            first_difference(&format!("{path}[{location}]"), &a[location], &e[location])
         }
         _ => format!("{path}: {actual} is not {expected}"),
     }
@@ -129,7 +129,7 @@ fn empty_fields_are_left_out() {
 }
 
 #[test]
-fn garbage_is_refused() {
+fn garbage_is_rejected() {
     let decode = |bytes: &[u8]| decode_protobuf(Schema::global(), bytes, ("v1", "Pod"));
     assert_eq!(decode(b"{}"), Err(ProtobufError::Prefix));
     assert_eq!(decode(b"k8s\0\x12\x05ab"), Err(ProtobufError::Truncated));
@@ -143,7 +143,7 @@ fn garbage_is_refused() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn any_bytes_are_read_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let framed = [&PROTOBUF_MAGIC[..], &[0x12, bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8], &bytes].concat();
         let _ = decode_protobuf(Schema::global(), &framed, ("v1", "Pod"));
     }
@@ -238,7 +238,7 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
                 let is_type = field
                     .inlined
                     .is_some_and(|path| path.ends_with("TypeMeta:0"));
-                // Go cannot tell these from zero, so that they are always there.
+                // Go cannot distinguish these from zero, so that they are always there.
                 let is_kept =
                     !field.pointer() && matches!(field.ty, Type::Quantity | Type::IntOrString);
                 if field.go_type == Some(DURATION) {

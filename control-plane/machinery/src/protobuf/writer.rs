@@ -1,4 +1,4 @@
-//! Writes messages from their last byte to their first: whatever lies within a message is there before its length, which
+//! Writes messages from their last byte to their first: whatever is within a message is there before its length, which
 //! stands in front. So nothing is measured beforehand, and nothing is moved.
 
 /// The bytes so far, at the end of a buffer that grows to the front.

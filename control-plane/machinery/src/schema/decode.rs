@@ -2,6 +2,8 @@
 //! the value brought into the form in which Go's decoder and encoder would have left it.
 //!
 //! It is here because every write goes through it. It applies no defaults and knows no rules of kinds.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/serializer/json`.
 
 mod error;
 mod scalar;
@@ -37,7 +39,7 @@ pub enum Form {
 
 /// Decodes `value` as the type `id`.
 ///
-/// Unknown fields are removed and reported; whether they are ignored, warned of or refused is the caller's
+/// Unknown fields are removed and reported; whether they are ignored, warned of or rejected is the caller's
 /// `fieldValidation`. Field names are case-sensitive. Times are brought to UTC, quantities to their canonical text.
 /// Duplicate fields are found by [`super::parse_json`].
 ///
@@ -49,14 +51,14 @@ pub fn decode(
     value: &mut Value,
     form: Form,
 ) -> Result<Vec<StrictError>, DecodeError> {
-    decode_telling(schema, id, value, form, &mut Vec::new())
+    decode_reporting_empty(schema, id, value, form, &mut Vec::new())
 }
 
-/// As [`decode`]; tells also which empty lists and maps went.
+/// As [`decode`]; reports also which empty lists and maps went.
 ///
 /// # Errors
 /// As there.
-pub fn decode_telling(
+pub fn decode_reporting_empty(
     schema: &Schema,
     id: TypeId,
     value: &mut Value,

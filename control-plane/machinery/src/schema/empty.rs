@@ -1,6 +1,6 @@
 //! Empty lists and maps that a client stated, and that no stored object has.
 //!
-//! Go's types tell `[]` from nothing until an object is stored, and upstream's rules and messages do so too
+//! Go's types distinguish `[]` from nothing until an object is stored, and upstream's rules and messages do so too
 //! (`Invalid value: []`). Objects here are without them from the beginning, so that equal objects have equal values; this is
 //! what went, to be put back while the rules look at the object.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-/// Those that are remembered of one object: a refusal shows few.
+/// Those that are remembered of one object: a rejection shows few.
 pub(super) const MAX_EMPTY_FIELDS: usize = 100;
 
 /// Where an empty list or map stood.
@@ -95,7 +95,7 @@ fn is_empty(value: &Value) -> bool {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::schema::{Form, Schema, decode_telling};
+    use crate::schema::{Form, Schema, decode_reporting_empty};
 
     #[test]
     fn what_a_client_stated_comes_back_for_the_rules() {
@@ -104,7 +104,7 @@ mod tests {
         let mut object = json!({"metadata": {"labels": {}}, "spec": {"volumes": [], "containers": [
             {"name": "a", "args": [], "resources": {"limits": {}}}]}});
         let mut empty = Vec::new();
-        decode_telling(schema, id, &mut object, Form::Complete, &mut empty).expect("fits");
+        decode_reporting_empty(schema, id, &mut object, Form::Complete, &mut empty).expect("fits");
         let places = [
             "/metadata/labels",
             "/spec/volumes",

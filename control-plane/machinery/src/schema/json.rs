@@ -1,7 +1,7 @@
 //! JSON from the network: parsing that notices duplicate fields, and syntax errors in Go's words.
 //!
 //! It is here because clients compare the API's messages, and because a duplicate is lost once the value is built.
-//! It knows no schema. What it tells of a document has a limit, whatever the document repeats.
+//! It knows no schema. What it reports of a document has a limit, whatever the document repeats.
 
 mod order;
 mod syntax;
@@ -18,7 +18,7 @@ pub use order::in_document_order;
 use crate::nesting::MAX_VALUES;
 use crate::status::{MAX_PATH_BYTES, shown};
 
-/// Duplicate or unknown fields that are told of one document, as upstream's decoder keeps them.
+/// Duplicate or unknown fields that are reported of one document, as upstream's decoder keeps them.
 pub(super) const MAX_STRICT_ERRORS: usize = 100;
 
 /// A parsed document.
@@ -29,7 +29,7 @@ pub struct ParsedJson {
     pub duplicates: Vec<String>,
 }
 
-/// The document is no JSON; the text is what Go's parser says.
+/// The document is not JSON; the text is what Go's parser says.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SyntaxError(pub String);
@@ -51,7 +51,7 @@ pub fn parse_stored(bytes: &[u8]) -> Option<Value> {
 
 fn explain(bytes: &[u8], error: &serde_json::Error) -> SyntaxError {
     SyntaxError(syntax::explain(bytes).unwrap_or_else(|| {
-        // Only depth, the number of values and lone surrogates are refused here and not by Go.
+        // Only depth, the number of values and lone surrogates are rejected here and not by Go.
         let text = error.to_string();
         match text.split_once(" at line ") {
             _ if text.starts_with("recursion limit") => "exceeded max depth".to_owned(),
@@ -65,7 +65,7 @@ fn parse(text: &str, most_values: usize) -> Result<ParsedJson, serde_json::Error
     let mut builder = Builder {
         duplicates: Vec::new(),
         left: most_values,
-        members: Vec::with_capacity(2 * GATHERED),
+        members: Vec::with_capacity(2 * INITIAL_MEMBERS),
     };
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let value = builder.deserialize(&mut deserializer)?;
@@ -77,7 +77,7 @@ fn parse(text: &str, most_values: usize) -> Result<ParsedJson, serde_json::Error
 }
 
 /// A map is made once so many of its members are read, or all: most never have to grow.
-const GATHERED: usize = 16;
+const INITIAL_MEMBERS: usize = 16;
 
 /// Builds a value.
 struct Builder {
@@ -186,7 +186,7 @@ impl<'de> Visitor<'de> for &mut Builder {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let (first, start) = (self.duplicates.len(), self.members.len());
-        while self.members.len() < start + GATHERED {
+        while self.members.len() < start + INITIAL_MEMBERS {
             let Some((key, value)) = self.member(&mut access)? else {
                 return Ok(Value::Object(self.members.drain(start..).collect()));
             };
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn maps_of_every_size_keep_their_order_and_their_last_duplicate() {
-        for size in 1..3 * GATHERED {
+        for size in 1..3 * INITIAL_MEMBERS {
             let members: String = (0..size)
                 .map(|n| format!(r#""{n}":{{"a":{n}}},"#))
                 .collect();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_a_hundred_duplicates_and_the_beginning_of_their_paths() {
+    fn reports_a_hundred_duplicates_and_the_beginning_of_their_paths() {
         let long = "k".repeat(100_000);
         let fields: String = (0..1000).map(|n| format!(r#""{n}":1,"{n}":2,"#)).collect();
         let text = format!(r#"{{"{long}":{{"{long}":[{{{fields}"last":1}}]}}}}"#);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_refused_and_bad_utf8_replaced() {
+    fn deep_nesting_is_rejected_and_bad_utf8_replaced() {
         let deep = "[".repeat(5000);
         assert!(parse_json(deep.as_bytes()).is_err());
         let nested = format!("{}{}", "[".repeat(5000), "]".repeat(5000));

@@ -18,7 +18,7 @@ pub enum Referent {
 }
 
 /// How fields call what they name; the first that fits counts.
-const WORDS: [(&str, Referent); 6] = [
+const FIELD_NAMES: [(&str, Referent); 6] = [
     ("secret", Referent::Secret),
     ("configMap", Referent::ConfigMap),
     ("serviceAccount", Referent::ServiceAccount),
@@ -28,7 +28,7 @@ const WORDS: [(&str, Referent); 6] = [
 ];
 /// Types that name any kind of object: the field that holds one says which.
 const PLAIN_REFERENCES: [&str; 2] = ["LocalObjectReference", "ObjectReference"];
-/// Names that open nothing: what a claim was used for is told here, by whoever may write a pod's status.
+/// Names that open nothing: what a claim was used for is recorded here, by whoever may write a pod's status.
 const REPORTS: [&str; 1] = ["NodeAllocatableResourceClaimStatus"];
 
 /// The fields of one type by which its objects name objects of one kind.
@@ -53,21 +53,22 @@ pub struct Reference<'a, 't> {
     pub name: &'a str,
     /// Empty where the field says none.
     pub namespace: &'a str,
-    place: Option<&'t Place<'a, 't>>,
+    last_step: Option<&'t PathStep<'a, 't>>,
 }
 
-/// The way to a name: a field, and the value (of a list, the element) that was looked into.
+/// The path to a name: a field, and the value (of a list, the element) that was looked into.
 #[derive(Debug)]
-struct Place<'a, 't> {
+struct PathStep<'a, 't> {
     field: &'static str,
     value: &'a Value,
-    parent: Option<&'t Place<'a, 't>>,
+    parent: Option<&'t PathStep<'a, 't>>,
 }
 
 impl<'a> Reference<'a, '_> {
     /// The fields that lead to the name, innermost first, each with the value (of a list, the element) below it.
-    pub fn places(&self) -> impl Iterator<Item = (&'static str, &'a Value)> {
-        std::iter::successors(self.place, |place| place.parent).map(|p| (p.field, p.value))
+    pub fn path_steps(&self) -> impl Iterator<Item = (&'static str, &'a Value)> {
+        std::iter::successors(self.last_step, |last_step| last_step.parent)
+            .map(|p| (p.field, p.value))
     }
 }
 
@@ -109,38 +110,38 @@ impl References {
 fn look_into<'a>(
     steps: &[Step],
     fields: &'a Map<String, Value>,
-    place: Option<&Place<'a, '_>>,
+    last_step: Option<&PathStep<'a, '_>>,
     chosen: &mut dyn FnMut(Reference<'a, '_>) -> bool,
 ) -> bool {
     // A volume has two fields of the thirty that there are: the fewer are looked up among the others.
     if fields.len() < steps.len() {
         fields.iter().any(|(key, value)| {
             let found = steps.binary_search_by(|step| step.field.cmp(key));
-            found.is_ok_and(|at| follow(&steps[at], value, fields, place, chosen))
+            found.is_ok_and(|at| visit_field(&steps[at], value, fields, last_step, chosen))
         })
     } else {
         steps.iter().any(|step| {
             let value = fields.get(step.field);
-            value.is_some_and(|value| follow(step, value, fields, place, chosen))
+            value.is_some_and(|value| visit_field(step, value, fields, last_step, chosen))
         })
     }
 }
 
-fn follow<'a>(
+fn visit_field<'a>(
     step: &Step,
     value: &'a Value,
     beside: &'a Map<String, Value>,
-    parent: Option<&Place<'a, '_>>,
+    parent: Option<&PathStep<'a, '_>>,
     chosen: &mut dyn FnMut(Reference<'a, '_>) -> bool,
 ) -> bool {
     let mut below = |value: &'a Value| {
-        let place = Place {
+        let last_step = PathStep {
             field: step.field,
             value,
             parent,
         };
         let fields = value.as_object();
-        fields.is_some_and(|fields| look_into(&step.below, fields, Some(&place), chosen))
+        fields.is_some_and(|fields| look_into(&step.below, fields, Some(&last_step), chosen))
     };
     match value {
         Value::String(name) if step.below.is_empty() && !name.is_empty() => {
@@ -148,7 +149,7 @@ fn follow<'a>(
             chosen(Reference {
                 name,
                 namespace: namespace.unwrap_or_default(),
-                place: parent,
+                last_step: parent,
             })
         }
         Value::Array(items) => items.iter().any(below),
@@ -204,7 +205,7 @@ fn names(definition: &Definition, through: &str, field: &Field) -> Option<Refere
                 && (begins_with(holder, word)
                     || PLAIN_REFERENCES.contains(&holder) && contains(through, word))
     };
-    let word = WORDS.iter().find(|(word, _)| fits(word));
+    let word = FIELD_NAMES.iter().find(|(word, _)| fits(word));
     word.map(|(_, referent)| *referent)
 }
 
@@ -387,14 +388,14 @@ mod tests {
         let mut all = BTreeSet::new();
         for kind in ROOTS {
             let root = Schema::global().kind("", "v1", kind).expect(kind);
-            for (_, referent) in WORDS {
+            for (_, referent) in FIELD_NAMES {
                 add(root, &references(kind, referent).0, &mut all);
             }
         }
         all
     }
 
-    /// Whether a field's name, or the first sentence about it, says that it names an object of these kinds.
+    /// Whether a field's name, or the first message about it, says that it names an object of these kinds.
     fn says_so(name: &str, description: &str) -> bool {
         const KINDS: [&str; 5] = [
             "secret",
@@ -454,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_visit_tells_name_namespace_and_way() {
+    fn a_visit_reports_name_namespace_and_path() {
         let volume = json!({"spec": {
             "azureFile": {"secretName": "a", "secretNamespace": "n"},
             "csi": {"nodePublishSecretRef": {"name": "b", "namespace": "m"}, "driver": "secret"},
@@ -462,7 +463,7 @@ mod tests {
         }});
         let mut found = Vec::new();
         references("PersistentVolume", Referent::Secret).any(&volume, &mut |secret| {
-            let way: Vec<&str> = secret.places().map(|(field, _)| field).collect();
+            let way: Vec<&str> = secret.path_steps().map(|(field, _)| field).collect();
             found.push(format!(
                 "{}/{} {}",
                 secret.namespace,

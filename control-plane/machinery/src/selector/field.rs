@@ -1,6 +1,8 @@
 //! Field selectors: `spec.nodeName=n1,status.phase!=Running`.
 //!
-//! Which fields may be named, and where they lie in an object, is in the kind's row.
+//! Which fields may be named, and where they are in an object, is in the kind's row.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/fields`.
 
 use std::borrow::Cow;
 
@@ -29,7 +31,7 @@ impl FieldSelector {
     /// From a query string.
     ///
     /// # Errors
-    /// Upstream's sentence about what cannot be understood.
+    /// Upstream's message about what cannot be understood.
     pub fn parse(text: &str) -> Result<FieldSelector, SelectorError> {
         let mut terms = Vec::new();
         for part in split_terms(text) {
@@ -69,16 +71,16 @@ impl FieldSelector {
     /// Binds the terms to a kind's fields.
     ///
     /// # Errors
-    /// Upstream's sentence when the kind cannot be filtered by one of them.
+    /// Upstream's message when the kind cannot be filtered by one of them.
     pub fn bind(&self, kind: &Kind) -> Result<FieldMatcher, SelectorError> {
         let terms = self.terms.iter().map(|term| {
-            let place = match kind.selectable_field(&term.label).map_err(SelectorError)? {
-                FieldRef::Name => Place::Name,
-                FieldRef::Namespace => Place::Namespace,
-                FieldRef::Field(field) => Place::Field(field.clone()),
+            let field_source = match kind.selectable_field(&term.label).map_err(SelectorError)? {
+                FieldRef::Name => FieldSource::Name,
+                FieldRef::Namespace => FieldSource::Namespace,
+                FieldRef::Field(field) => FieldSource::Field(field.clone()),
             };
             Ok(BoundTerm {
-                place,
+                field_source,
                 equal: term.equal,
                 value: term.value.clone(),
             })
@@ -97,13 +99,13 @@ pub struct FieldMatcher {
 
 #[derive(Debug, Clone)]
 struct BoundTerm {
-    place: Place,
+    field_source: FieldSource,
     equal: bool,
     value: String,
 }
 
 #[derive(Debug, Clone)]
-enum Place {
+enum FieldSource {
     Name,
     Namespace,
     Field(SelectableField),
@@ -117,10 +119,10 @@ impl FieldMatcher {
     /// Whether an object in its stored form is selected.
     pub fn matches(&self, object: &Value) -> bool {
         self.terms.iter().all(|term| {
-            let actual = match &term.place {
-                Place::Name => Cow::Borrowed(object.name()),
-                Place::Namespace => Cow::Borrowed(object.namespace()),
-                Place::Field(field) => field.value(object),
+            let actual = match &term.field_source {
+                FieldSource::Name => Cow::Borrowed(object.name()),
+                FieldSource::Namespace => Cow::Borrowed(object.namespace()),
+                FieldSource::Field(field) => field.value(object),
             };
             (actual == term.value.as_str()) == term.equal
         })

@@ -79,7 +79,7 @@ impl LabelSelector {
     /// From a query string such as `app=web,tier in (a,b),!old`.
     ///
     /// # Errors
-    /// Upstream's sentence about the first thing that is wrong.
+    /// Upstream's message about the first thing that is wrong.
     pub fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
         Ok(Self::of(label_parser::parse(text)?))
     }
@@ -108,17 +108,11 @@ impl LabelSelector {
                     .and_then(Value::as_str)
                     .unwrap_or_default()
             };
-            let operator = match text("operator") {
-                "In" => Operator::In,
-                "NotIn" => Operator::NotIn,
-                "Exists" => Operator::Exists,
-                "DoesNotExist" => Operator::DoesNotExist,
-                other => {
-                    return Err(SelectorError(format!(
-                        "{} is not a valid label selector operator",
-                        go_quote(other)
-                    )));
-                }
+            let Some(operator) = Operator::of_label_selector(text("operator")) else {
+                return Err(SelectorError(format!(
+                    "{} is not a valid label selector operator",
+                    go_quote(text("operator"))
+                )));
             };
             let values = expression
                 .get("values")
@@ -319,7 +313,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_refused(text in "[ a-c!=(),<>i n0-9.$]{0,24}") {
+        fn any_text_parses_or_is_rejected(text in "[ a-c!=(),<>i n0-9.$]{0,24}") {
             if let Ok(selector) = LabelSelector::parse(&text) {
                 let again = LabelSelector::parse(&selector.to_string()).expect("canonical form");
                 prop_assert_eq!(again.to_string(), selector.to_string());

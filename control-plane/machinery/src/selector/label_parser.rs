@@ -84,7 +84,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
             (Token::End, _) => return Ok(requirements),
             (Token::Word | Token::Not, _) => {}
             (_, found) => {
-                return refuse(format!(
+                return reject(format!(
                     "found '{found}', expected: !, identifier, or 'end of string'"
                 ));
             }
@@ -97,17 +97,17 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
             (Token::Comma, _) => {
                 let (token, found) = lexer.ahead;
                 if !matches!(token, Token::Word | Token::Not) {
-                    return refuse(format!("found '{found}', expected: identifier after ','"));
+                    return reject(format!("found '{found}', expected: identifier after ','"));
                 }
             }
             (_, found) => {
-                return refuse(format!("found '{found}', expected: ',' or 'end of string'"));
+                return reject(format!("found '{found}', expected: ',' or 'end of string'"));
             }
         }
     }
 }
 
-fn refuse<T>(message: String) -> Result<T, SelectorError> {
+fn reject<T>(message: String) -> Result<T, SelectorError> {
     Err(SelectorError(message))
 }
 
@@ -118,13 +118,13 @@ fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, SelectorError
         (token, key) = lexer.take();
     }
     if token != Token::Word {
-        return refuse(format!("found '{key}', expected: identifier"));
+        return reject(format!("found '{key}', expected: identifier"));
     }
     let wrong = qualified_name_errors(key);
     if !wrong.is_empty() {
         // Upstream checks the key without a path here, and its printed form is part of the message.
         let error = FieldError::invalid(&FieldPath::root("<nil>"), key, wrong.join("; "));
-        return refuse(error.to_string());
+        return reject(error.to_string());
     }
     if negated {
         return Requirement::new(key.to_owned(), Operator::DoesNotExist, Vec::new());
@@ -141,7 +141,7 @@ fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, SelectorError
         (Token::Greater, _) => Operator::GreaterThan,
         (Token::Less, _) => Operator::LessThan,
         (_, found) => {
-            return refuse(format!(
+            return reject(format!(
                 "found '{found}', expected: in, notin, =, ==, !=, gt, lt"
             ));
         }
@@ -156,38 +156,38 @@ fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, SelectorError
 fn parse_values(lexer: &mut Lexer<'_>) -> Result<Vec<String>, SelectorError> {
     let (token, found) = lexer.take();
     if token != Token::Open {
-        return refuse(format!("found '{found}' expected: '('"));
+        return reject(format!("found '{found}' expected: '('"));
     }
     let mut values = BTreeSet::new();
-    // An empty place between commas or parentheses is the empty value.
-    let mut place_is_empty = true;
+    // Nothing between commas or parentheses is the empty value.
+    let mut location_is_empty = true;
     match lexer.ahead {
         (Token::Word | Token::Comma | Token::Close, _) => {}
-        (_, found) => return refuse(format!("found '{found}', expected: ',', ')' or identifier")),
+        (_, found) => return reject(format!("found '{found}', expected: ',', ')' or identifier")),
     }
     loop {
         match lexer.take() {
             (Token::Word, word) => {
                 values.insert(word.to_owned());
-                place_is_empty = false;
+                location_is_empty = false;
                 let (token, found) = lexer.ahead;
                 if !matches!(token, Token::Comma | Token::Close) {
-                    return refuse(format!("found '{found}', expected: ',' or ')'"));
+                    return reject(format!("found '{found}', expected: ',' or ')'"));
                 }
             }
             (Token::Comma, _) => {
-                if place_is_empty {
+                if location_is_empty {
                     values.insert(String::new());
                 }
-                place_is_empty = true;
+                location_is_empty = true;
             }
             (Token::Close, _) => {
-                if place_is_empty {
+                if location_is_empty {
                     values.insert(String::new());
                 }
                 return Ok(values.into_iter().collect());
             }
-            (_, found) => return refuse(format!("found '{found}', expected: ',', or identifier")),
+            (_, found) => return reject(format!("found '{found}', expected: ',', or identifier")),
         }
     }
 }
@@ -198,6 +198,6 @@ fn parse_exact_value(lexer: &mut Lexer<'_>) -> Result<String, SelectorError> {
     }
     match lexer.take() {
         (Token::Word, word) => Ok(word.to_owned()),
-        (_, found) => refuse(format!("found '{found}', expected: identifier")),
+        (_, found) => reject(format!("found '{found}', expected: identifier")),
     }
 }

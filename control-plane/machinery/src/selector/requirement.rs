@@ -2,25 +2,12 @@
 
 use std::fmt;
 
+use component_helpers::Operator;
 use serde_json::Value;
 
 use super::{LabelLookup, SelectorError};
 use crate::names::{label_value_errors, qualified_name_errors};
 use crate::status::{FieldError, FieldErrors, FieldPath, aggregate_message};
-
-/// How a requirement relates its key and values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
-    In,
-    NotIn,
-    Equals,
-    DoubleEquals,
-    NotEquals,
-    Exists,
-    DoesNotExist,
-    GreaterThan,
-    LessThan,
-}
 
 /// One condition on a label.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,31 +100,10 @@ impl Requirement {
         &self.values
     }
 
-    /// Whether labels fulfil this. Negative operators are fulfilled where the key is absent.
+    /// Whether labels satisfy this. Negative operators are satisfied where the key is absent.
     pub fn matches(&self, labels: &(impl LabelLookup + ?Sized)) -> bool {
-        let label = labels.label(&self.key);
-        let contained = |value: &str| self.values.iter().any(|v| v == value);
-        match self.operator {
-            Operator::In | Operator::Equals | Operator::DoubleEquals => {
-                label.is_some_and(contained)
-            }
-            Operator::NotIn | Operator::NotEquals => !label.is_some_and(contained),
-            Operator::Exists => label.is_some(),
-            Operator::DoesNotExist => label.is_none(),
-            Operator::GreaterThan => self.compares(label, |a, b| a > b),
-            Operator::LessThan => self.compares(label, |a, b| a < b),
-        }
-    }
-
-    fn compares(&self, label: Option<&str>, compare: impl Fn(i64, i64) -> bool) -> bool {
-        let number = |text: &str| text.parse::<i64>().ok();
-        match (
-            label.and_then(number),
-            self.values.first().and_then(|v| number(v)),
-        ) {
-            (Some(label), Some(bound)) => compare(label, bound),
-            _ => false,
-        }
+        let values = self.values.iter().map(String::as_str);
+        self.operator.matches(labels.label(&self.key), values)
     }
 }
 

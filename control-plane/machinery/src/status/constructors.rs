@@ -1,4 +1,4 @@
-//! The constructors of error `Status` objects, one for each kind of refusal upstream makes.
+//! The constructors of error `Status` objects, one for each kind of rejection upstream makes.
 //!
 //! Wording, reason and code follow upstream's `apimachinery/pkg/api/errors`, because clients and tests match on them.
 
@@ -6,7 +6,7 @@ use std::fmt::Display;
 
 use super::{FieldError, Reason, Status, StatusCause, StatusDetails, aggregate_message, go_quote};
 
-/// What a conflicting update is told.
+/// The message for a conflicting update.
 pub const OBJECT_MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
@@ -57,7 +57,7 @@ impl Status {
         self
     }
 
-    /// The answer to a delete that left nothing behind.
+    /// The response to a delete that left nothing behind.
     pub fn success(group: &str, resource: &str, name: &str, uid: &str) -> Status {
         let mut status = Status::new(200, Reason::Unknown, "").about(group, resource, name);
         status.details.get_or_insert_default().uid = uid.to_owned();
@@ -122,7 +122,7 @@ impl Status {
         Status::new(401, Reason::Unauthorized, message)
     }
 
-    /// 403: `reason` says who may not do what, or which admission plugin refused.
+    /// 403: `reason` says who may not do what, or which admission plugin rejected.
     pub fn forbidden(group: &str, resource: &str, name: &str, reason: impl Display) -> Status {
         let message = match (resource.is_empty() && group.is_empty(), name) {
             (true, _) => format!("forbidden: {reason}"),
@@ -186,11 +186,6 @@ impl Status {
     /// 410: gone for good (upstream's older form of `expired`).
     pub fn gone(message: impl Into<String>) -> Status {
         Status::new(410, Reason::Gone, message)
-    }
-
-    /// 410 for a watch whose start was compacted by the store.
-    pub fn watch_expired() -> Status {
-        Status::expired("The resourceVersion for the provided watch is too old.")
     }
 
     /// 410 for a watch that starts before what the cache holds; `oldest` is the oldest revision that it could serve.
@@ -359,7 +354,7 @@ impl Status {
         Status::new(503, Reason::ServiceUnavailable, reason)
     }
 
-    /// 501: known to Kubernetes, not offered by this version. `what` begins the sentence.
+    /// 501: known to Kubernetes, not offered by this version. `what` begins the message.
     pub fn not_implemented(what: &str) -> Status {
         Status::new(
             501,

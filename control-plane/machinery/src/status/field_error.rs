@@ -1,6 +1,8 @@
 //! One field that is wrong, in upstream's types and words.
 //!
 //! Validation gives lists of these; `Status::invalid` turns them into the 422 that a user reads. Knows no kind.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation/field/errors.go`.
 
 use std::fmt;
 
@@ -142,7 +144,7 @@ pub struct FieldError {
     pub error_type: FieldErrorType,
     /// The field's path.
     pub field: String,
-    /// The refused value as text; `None` leaves it out of the message.
+    /// The rejected value as text; `None` leaves it out of the message.
     pub(super) shown: Option<String>,
     /// More, for humans; may be empty.
     pub detail: String,
@@ -167,7 +169,7 @@ impl FieldError {
         }
     }
 
-    /// Bytes that it takes in an answer, roughly: what is said of every error counts, too.
+    /// Bytes that it takes in a response, roughly: what is said of every error counts, too.
     pub(super) fn size(&self) -> usize {
         const FRAME: usize = 64;
         FRAME + self.field.len() + self.shown.as_ref().map_or(0, String::len) + self.detail.len()
@@ -252,17 +254,6 @@ impl FieldError {
         )
     }
 
-    /// The value has more than `max` characters.
-    pub fn too_long_characters(field: &FieldPath<'_>, max: usize) -> Self {
-        let characters = if max == 1 { "character" } else { "characters" };
-        Self::new(
-            FieldErrorType::TooLong,
-            field,
-            None,
-            format!("may not be more than {max} {characters}"),
-        )
-    }
-
     /// The list has more than `max` items.
     pub fn too_many(field: &FieldPath<'_>, actual: usize, max: usize) -> Self {
         let items = if max == 1 { "item" } else { "items" };
@@ -279,7 +270,7 @@ impl FieldError {
         Self::new(FieldErrorType::Internal, field, None, detail)
     }
 
-    /// The same without the refused value, for values that would say too much.
+    /// The same without the rejected value, for values that would say too much.
     #[must_use]
     pub fn without_value(mut self) -> Self {
         self.shown = None;

@@ -1,13 +1,13 @@
-//! All that is wrong with one object, as far as an answer tells it.
+//! All that is wrong with one object, as far as a response reports it.
 //!
-//! It is here because an object as large as a request can have an error for every few bytes, each with a long sentence.
+//! It is here because an object as large as a request can have an error for every few bytes, each with a long message.
 
 use std::ops::Deref;
 
 use super::{FieldError, FieldErrorType};
 
-/// Bytes of errors that are kept: some hundreds of them, more than anybody reads. The answer holds each twice.
-const MAX_TOLD_BYTES: usize = 256 * 1024;
+/// Bytes of errors that are kept: some hundreds of them, more than anybody reads. The response holds each twice.
+const MAX_REPORTED_BYTES: usize = 256 * 1024;
 
 /// A list of errors that stops growing when it is long enough; its last entry then says that there are more.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -24,7 +24,7 @@ impl FieldErrors {
 
     /// Whether further errors are not kept, so that nobody need look for them.
     pub fn is_full(&self) -> bool {
-        self.bytes >= MAX_TOLD_BYTES
+        self.bytes >= MAX_REPORTED_BYTES
     }
 
     pub fn push(&mut self, error: FieldError) {
@@ -80,11 +80,11 @@ mod tests {
             "{last}"
         );
         let answer = Status::invalid("", "Pod", "web", &errors).to_json();
-        assert!(answer.len() < 4 * MAX_TOLD_BYTES, "{}", answer.len());
+        assert!(answer.len() < 4 * MAX_REPORTED_BYTES, "{}", answer.len());
     }
 
     #[test]
-    fn one_error_is_told_however_long_it_is() {
+    fn one_error_is_reported_however_long_it_is() {
         let long = "x".repeat(10_000_000);
         let mut errors = FieldErrors::new();
         errors.push(FieldError::invalid(
@@ -93,6 +93,6 @@ mod tests {
             long.as_str(),
         ));
         assert_eq!(errors.len(), 1);
-        assert!(errors[0].to_string().len() < MAX_TOLD_BYTES);
+        assert!(errors[0].to_string().len() < MAX_REPORTED_BYTES);
     }
 }

@@ -1,6 +1,8 @@
 //! The path to a field, for error messages: `spec.containers[0].image`, `metadata.labels[app]`.
 //!
 //! A path is a chain of borrowed steps, so that validation allocates nothing until something is wrong.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation/field/path.go`.
 
 use std::fmt;
 

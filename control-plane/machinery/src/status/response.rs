@@ -1,10 +1,10 @@
-//! The sentences of a 403: who may not do what, where.
+//! The messages of a 403: who may not do what, where.
 //!
 //! Kept apart from the constructors because it is about requests, not about objects.
 
 use super::{Status, go_quote};
 
-/// A request that authorization refused, as far as its message needs it.
+/// A request that authorization rejected, as far as its message needs it.
 #[derive(Debug, Clone, Copy)]
 pub struct DeniedRequest<'a> {
     pub user: &'a str,
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sentences_are_upstreams() {
+    fn messages_are_upstreams() {
         let mut request = DeniedRequest {
             user: "jane",
             verb: "get",

@@ -1,6 +1,6 @@
 //! What messages show of names, paths and values: all of it where it is short, its beginning where it is not.
 //!
-//! It is here because one message may repeat a text that is as long as a request, and an answer may hold many messages.
+//! It is here because one message may repeat a text that is as long as a request, and a response may hold many messages.
 
 use std::fmt::{self, Display, Write};
 

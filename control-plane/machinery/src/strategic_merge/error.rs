@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::schema::Type;
 use crate::status::{MAX_PATH_BYTES, MAX_SHOWN_BYTES, go_quote, shown};
 
-/// Why a strategic merge patch was refused.
+/// Why a strategic merge patch was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StrategicMergeError {
     #[error("invalid patch format of primitive list")]
@@ -34,7 +34,7 @@ pub enum StrategicMergeError {
 }
 
 impl StrategicMergeError {
-    /// The HTTP status with which upstream answers: 400, 422, or 500 for what it does not classify.
+    /// The HTTP status with which upstream responds: 400, 422, or 500 for what it does not classify.
     pub fn http_status(&self) -> u16 {
         match self {
             Self::PrimitiveList | Self::RetainKeys | Self::SetElementOrder => 400,

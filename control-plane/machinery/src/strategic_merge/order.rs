@@ -1,5 +1,5 @@
 //! The order of merged lists: what the patch lists comes in the patch's order, what only the server has keeps its
-//! place among it as well as that can be done.
+//! position among it as well as that can be done.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,7 +10,7 @@ use super::list::element_kind;
 use super::{DIRECTIVE, Merger, Object, SET_ELEMENT_ORDER, StrategicMergeError, remove_directives};
 use crate::schema::{Field, Type};
 
-/// A scalar that elements are told apart by.
+/// A scalar that elements are distinguished by.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Key {
     Text(String),
@@ -28,10 +28,10 @@ pub(super) fn key(value: &Value) -> Option<Key> {
     }
 }
 
-/// The place of each key in a list that gives an order.
+/// The position of each key in a list that gives an order.
 pub(super) type Ranks = HashMap<Key, usize>;
 
-/// How the elements of a list are told apart: by themselves or by a merge key.
+/// How the elements of a list are distinguished: by themselves or by a merge key.
 #[derive(Clone, Copy)]
 pub(super) struct Elements<'a> {
     merge_key: Option<&'a str>,
@@ -78,7 +78,7 @@ impl<'a> Elements<'a> {
         for value in merged {
             self.require_key(&value)?;
             match rank(patch_order, &value) {
-                Some(place) => patch.push((Some(place), value)),
+                Some(position) => patch.push((Some(position), value)),
                 None => server.push((rank(server_order, &value), value)),
             }
         }
@@ -86,10 +86,10 @@ impl<'a> Elements<'a> {
         sort_by_rank(&mut server);
         let mut arranged = Vec::with_capacity(patch.len() + server.len());
         let mut patch = patch.into_iter().map(|(_, value)| value).peekable();
-        for (place, value) in server {
+        for (position, value) in server {
             // Patched elements come first unless both are known to the server's order and this one is before.
             while let Some(next) = patch.peek() {
-                match (place, rank(server_order, next)) {
+                match (position, rank(server_order, next)) {
                     (Some(left), Some(right)) if left < right => break,
                     _ => arranged.extend(patch.next()),
                 }
@@ -125,13 +125,13 @@ fn sort_by_rank(list: &mut Vec<(Option<usize>, Value)>) {
             groups.entry(None).or_default().1.push(value);
             continue;
         };
-        let place = Some((rank, index));
-        let before = groups.range_mut(..place).next_back();
+        let position = Some((rank, index));
+        let before = groups.range_mut(..position).next_back();
         let follow = before.map(|(_, group)| std::mem::take(&mut group.1));
-        groups.insert(place, (Some(value), follow.unwrap_or_default()));
+        groups.insert(position, (Some(value), follow.unwrap_or_default()));
     }
-    for (place, (ranked, rest)) in groups {
-        list.extend(ranked.map(|value| (place.map(|(rank, _)| rank), value)));
+    for (position, (ranked, rest)) in groups {
+        list.extend(ranked.map(|value| (position.map(|(rank, _)| rank), value)));
         list.extend(rest.into_iter().rev().map(|value| (None, value)));
     }
 }
@@ -214,14 +214,14 @@ impl Elements<'_> {
         {
             return Err(bad_argument("map[string]interface {}", value));
         }
-        let mut places = order.iter();
+        let mut positions = order.iter();
         for value in patch.iter().filter(|value| value.get(DIRECTIVE).is_none()) {
             self.require_key(value)?;
-            let wanted = self.key(value);
+            let expected = self.key(value);
             let mut found = false;
-            for place in places.by_ref() {
-                self.require_key(place)?;
-                if self.key(place) == wanted {
+            for position in positions.by_ref() {
+                self.require_key(position)?;
+                if self.key(position) == expected {
                     found = true;
                     break;
                 }

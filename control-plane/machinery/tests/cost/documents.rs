@@ -1,6 +1,6 @@
 //! Ways to make a small request cost much. Each gives a stored object and the document of a request about it.
 
-/// A way by name, the size to begin with, and what it makes of a size.
+/// A code path by name, the size to begin with, and what it makes of a size.
 pub type Document = (&'static str, usize, fn(usize) -> [String; 2]);
 
 pub const DOCUMENTS: &[Document] = &[

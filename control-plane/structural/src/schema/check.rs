@@ -1,7 +1,9 @@
-//! Whether a value fulfils its schema, in upstream's words.
+//! Whether a value satisfies its schema, in upstream's words.
 //!
 //! An update is not blamed for what was wrong before (KEP-4008): where a value is invalid and equal to the old one in the same
-//! place, it passes. Valid values allocate nothing.
+//! location, it passes. Valid values allocate nothing.
+//!
+//! Upstream: `vendor/k8s.io/kube-openapi/pkg/validation/validate`.
 
 mod number;
 
@@ -15,14 +17,14 @@ use super::compiled::{Additional, Check, Child, Node, Types, list_key};
 use super::failures::Failures;
 use super::path::Path;
 
-/// The value that stood in the same place before, with the place's own node.
+/// The value that stood in the same location before, with the location's own node.
 #[derive(Clone, Copy)]
 struct Old<'v> {
     value: &'v Value,
     node: &'v Node,
 }
 
-/// The result of a check. The count of what was fulfilled tells which of several alternatives comes nearest.
+/// The result of a check. The count of what was satisfied says which of several alternatives comes nearest.
 #[derive(Clone, Copy)]
 struct Outcome {
     valid: bool,
@@ -42,12 +44,12 @@ pub(super) fn check(
     }
     let mut failures = Failures::new(prefix);
     let old = old.map(|value| Old { value, node });
-    check_place(node, value, old, &Path::ROOT, Some(&mut failures));
+    check_location(node, value, old, &Path::ROOT, Some(&mut failures));
     failures.report(errors);
 }
 
-/// A place of the object itself, not of an alternative for it: here an old value excuses.
-fn check_place(
+/// A location of the object itself, not of an alternative for it: here an old value excuses.
+fn check_location(
     node: &Node,
     value: &Value,
     old: Option<Old<'_>>,
@@ -96,7 +98,7 @@ struct Checker<'a, 'f, 'p> {
     /// `None` where only the outcome counts.
     failures: Option<&'f mut Failures<'p>>,
     outcome: Outcome,
-    /// Upstream tells one problem of a string at a time.
+    /// Upstream reports one problem of a string at a time.
     text_failed: bool,
 }
 
@@ -159,8 +161,8 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
-    fn wrong_type(&mut self, wanted: &str, found: &str) {
-        let ends = format!("must be of type {wanted}: {}", go_quote(found));
+    fn wrong_type(&mut self, expected: &str, found: &str) {
+        let ends = format!("must be of type {expected}: {}", go_quote(found));
         self.fail(&ends, |_, field, message| {
             FieldError::type_invalid(field, found, message)
         });
@@ -170,7 +172,7 @@ impl<'a> Checker<'a, '_, '_> {
         let (node, found) = (self.node, Types::of(self.value));
         let types = node.types;
         if self.value.is_null() {
-            if types != Types::ANY && !node.marks.nullable {
+            if types != Types::ANY && !node.flags.nullable {
                 self.outcome.fulfilled -= 1;
                 self.wrong_type(types.name(), "null");
             }
@@ -251,7 +253,7 @@ impl<'a> Checker<'a, '_, '_> {
         if self.text_failed {
             return;
         }
-        // Characters are counted only where bytes do not tell.
+        // Characters are counted only where bytes do not show it.
         let shorter = |least: i64| {
             (text.len() as i64) < least
                 || (text.len() as i64) < least.saturating_mul(4)
@@ -341,9 +343,11 @@ impl<'a> Checker<'a, '_, '_> {
                 for name in names.iter().filter(|name| !map.contains_key(&***name)) {
                     self.outcome.valid = false;
                     if let Some(failures) = &mut self.failures {
-                        let place = self.path.entry(name);
-                        let message = format!("{place} in body is required");
-                        failures.at(&place, message, |field, _| FieldError::required(field, ""));
+                        let location = self.path.entry(name);
+                        let message = format!("{location} in body is required");
+                        failures.at(&location, message, |field, _| {
+                            FieldError::required(field, "")
+                        });
                     }
                 }
             }
@@ -365,7 +369,7 @@ impl<'a> Checker<'a, '_, '_> {
         for (index, item) in items.iter().enumerate() {
             let old = old_items.as_ref().and_then(|old| old.of(item));
             let path = self.path.index(index);
-            let part = check_place(node, item, old, &path, self.failures.as_deref_mut());
+            let part = check_location(node, item, old, &path, self.failures.as_deref_mut());
             self.merge(part);
         }
     }
@@ -378,12 +382,12 @@ impl<'a> Checker<'a, '_, '_> {
             let (node, path) = match self.node.child(name) {
                 Child::Property(node) => (node, self.path.field(name)),
                 Child::Entry(node) => (node, self.path.entry(name)),
-                Child::Any if matches!(self.node.additional, Additional::Refused) => {
-                    let place = self.path;
+                Child::Any if matches!(self.node.additional, Additional::Forbidden) => {
+                    let location = self.path;
                     self.outcome.valid = false;
                     if let Some(failures) = &mut self.failures {
-                        let message = format!("{place}.{name} in body is a forbidden property");
-                        failures.at(place, message, |field, message| {
+                        let message = format!("{location}.{name} in body is a forbidden property");
+                        failures.at(location, message, |field, message| {
                             FieldError::invalid(field, "", message)
                         });
                     }
@@ -397,7 +401,7 @@ impl<'a> Checker<'a, '_, '_> {
                 let node = old.node.child(name).node()?;
                 Some(Old { value, node })
             });
-            let part = check_place(node, value, old, &path, self.failures.as_deref_mut());
+            let part = check_location(node, value, old, &path, self.failures.as_deref_mut());
             self.merge(part);
         }
     }
@@ -406,7 +410,7 @@ impl<'a> Checker<'a, '_, '_> {
         check_node(branch, self.value, self.old, self.path, None)
     }
 
-    /// Tells what is wrong with the alternative that comes nearest.
+    /// Reports what is wrong with the alternative that comes nearest.
     fn explain(&mut self, branches: &[Arc<Node>], outcomes: &[Outcome]) {
         let mut best = 0;
         for (index, outcome) in outcomes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! From the schema in a definition to nodes. Equal nodes become one: real definitions repeat the same types many times, and
+//! From the schema in a CRD to nodes. Equal nodes become one: real CRDs repeat the same types many times, and
 //! their versions differ little.
 
 use std::collections::{HashMap, HashSet};
@@ -8,15 +8,15 @@ use std::sync::Arc;
 use api_machinery::ListType;
 use serde_json::Value;
 
-use super::compiled::{Additional, Check, Marks, Node, Types};
+use super::compiled::{Additional, Check, Flags, Node, Types};
 use super::complete::{prune, settle_numbers};
+use super::default_size::Size;
 use super::expression::Rules;
 use super::format::Format;
-use super::growth::Size;
 use super::pattern::Pattern;
 use crate::props::{self, Props};
 
-/// Compiles the schemas of one definition.
+/// Compiles the schemas of one CRD.
 #[derive(Debug, Default)]
 pub(crate) struct Compiler {
     /// By their content; children are named by their addresses, which are those of equal nodes.
@@ -35,7 +35,7 @@ impl Compiler {
         let additional = match props.additional() {
             None => Additional::Unset,
             Some(props::Additional::Allowed(true)) => Additional::Any,
-            Some(props::Additional::Allowed(false)) => Additional::Refused,
+            Some(props::Additional::Allowed(false)) => Additional::Forbidden,
             Some(props::Additional::Schema(schema)) => Additional::Schema(self.node(schema)),
         };
         let int_or_string = props.flag("x-kubernetes-int-or-string");
@@ -45,7 +45,7 @@ impl Compiler {
                 true => Types::INT_OR_STRING,
                 false => Types::parse(type_name),
             },
-            marks: Marks::default(),
+            flags: Flags::default(),
             format: Format::parse(type_name, props.text("format")),
             list_type: match props.list_type() {
                 Some("set") => Some(ListType::Set),
@@ -65,7 +65,7 @@ impl Compiler {
             checks: self.checks(props),
             rules: Rules::new(props),
         };
-        node.marks = marks(props, &node);
+        node.flags = flags(props, &node);
         node.default = props.get("default").map(|default| {
             let mut default = default.clone();
             prune(&mut default, &node);
@@ -151,7 +151,7 @@ impl Compiler {
     }
 }
 
-fn marks(props: Props<'_>, node: &Node) -> Marks {
+fn flags(props: Props<'_>, node: &Node) -> Flags {
     let additional = match &node.additional {
         Additional::Schema(node) => Some(node),
         _ => None,
@@ -163,7 +163,7 @@ fn marks(props: Props<'_>, node: &Node) -> Marks {
         .chain(additional)
         .chain(&node.items);
     let embedded = props.flag("x-kubernetes-embedded-resource");
-    let mut marks = Marks {
+    let mut flags = Flags {
         nullable: props.flag("nullable"),
         preserve: props.flag("x-kubernetes-preserve-unknown-fields"),
         embedded,
@@ -174,12 +174,12 @@ fn marks(props: Props<'_>, node: &Node) -> Marks {
         rules: !props.rules().is_empty(),
     };
     for child in below.by_ref() {
-        marks.defaults |= child.marks.defaults;
-        marks.embeds |= child.marks.embeds;
-        marks.unique |= child.marks.unique;
-        marks.rules |= child.marks.rules;
+        flags.defaults |= child.flags.defaults;
+        flags.embeds |= child.flags.embeds;
+        flags.unique |= child.flags.unique;
+        flags.rules |= child.flags.rules;
     }
-    marks
+    flags
 }
 
 /// All of a node as text. Two nodes with the same text are equal.
@@ -190,7 +190,7 @@ fn content(node: &Node) -> Result<String, std::fmt::Error> {
         out,
         "{} {:?} {:?} {:?} {:?}",
         node.types.bits(),
-        node.marks,
+        node.flags,
         node.format,
         node.list_type,
         node.keys
@@ -203,7 +203,8 @@ fn content(node: &Node) -> Result<String, std::fmt::Error> {
         other => write!(
             out,
             " {}",
-            matches!(other, Additional::Any) as u8 + 2 * matches!(other, Additional::Refused) as u8
+            matches!(other, Additional::Any) as u8
+                + 2 * matches!(other, Additional::Forbidden) as u8
         )?,
     }
     if let Some(items) = &node.items {

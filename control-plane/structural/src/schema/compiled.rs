@@ -1,13 +1,13 @@
-//! One node of a compiled schema. Nodes are small, and equal ones of a definition are the same.
+//! One node of a compiled schema. Nodes are small, and equal ones of a CRD are the same.
 
 use std::sync::Arc;
 
 use api_machinery::ListType;
 use serde_json::{Map, Value};
 
+use super::default_size::Size;
 use super::expression::Rules;
 use super::format::Format;
-use super::growth::Size;
 use super::pattern::Pattern;
 
 /// The JSON types that a value may have. None at all means any.
@@ -74,7 +74,7 @@ impl Types {
 
 /// What a node says beside its type.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Marks {
+pub(crate) struct Flags {
     pub nullable: bool,
     /// `x-kubernetes-preserve-unknown-fields`
     pub preserve: bool,
@@ -96,9 +96,9 @@ pub(crate) struct Marks {
 #[derive(Debug, Clone)]
 pub(crate) enum Additional {
     Unset,
-    /// Neither a schema nor a refusal.
+    /// Neither a schema nor a rejection.
     Any,
-    Refused,
+    Forbidden,
     Schema(Arc<Node>),
 }
 
@@ -106,7 +106,7 @@ pub(crate) enum Additional {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub types: Types,
-    pub marks: Marks,
+    pub flags: Flags,
     pub format: Option<Format>,
     pub list_type: Option<ListType>,
     /// Sorted by name.
@@ -125,7 +125,7 @@ pub(crate) struct Node {
     pub rules: Option<Box<Rules>>,
 }
 
-/// What a value must fulfil beyond its type.
+/// What a value must satisfy beyond its type.
 #[derive(Debug)]
 pub(crate) enum Check {
     AnyOf(Box<[Arc<Node>]>),
@@ -170,7 +170,7 @@ impl Node {
     pub(crate) fn empty() -> Node {
         Node {
             types: Types::ANY,
-            marks: Marks::default(),
+            flags: Flags::default(),
             format: None,
             list_type: None,
             properties: Box::default(),
@@ -205,7 +205,7 @@ impl Node {
         }
         match &self.additional {
             Additional::Schema(node) => Child::Entry(node),
-            Additional::Any | Additional::Refused => Child::Any,
+            Additional::Any | Additional::Forbidden => Child::Any,
             Additional::Unset => Child::Unknown,
         }
     }

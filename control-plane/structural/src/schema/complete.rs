@@ -1,4 +1,6 @@
 //! What a schema does to an object: unknown fields and meaningless nulls go, embedded metadata is decoded, defaults come.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/pruning`.
 
 use std::sync::Arc;
 
@@ -10,11 +12,11 @@ use serde_json::{Map, Value};
 use super::compiled::{Child, Node};
 use super::path::{OBJECT, Path};
 
-/// Unknown fields that are told of one object. An object can have one for every few bytes.
-const MAX_TOLD: usize = 100;
+/// Unknown fields that are reported of one object. An object can have one for every few bytes.
+const MAX_REPORTED: usize = 100;
 
 /// Integers below this one are exact as floats.
-const MAX_WHOLE: f64 = 9_007_199_254_740_992.0;
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// What every resource has. The schema does not prune it.
 fn is_meta(name: &str) -> bool {
@@ -27,14 +29,14 @@ pub(super) fn object_meta() -> TypeId {
         .expect("ObjectMeta is a built-in type")
 }
 
-/// Takes out of an object what its schema does not know; answers the paths of that, sorted.
+/// Takes out of an object what its schema does not know; returns the paths of that, sorted.
 pub(super) fn prune_object(object: &mut Value, root: &Node, keep_nulls: bool) -> Vec<String> {
     let mut pruner = Pruner {
         unknown: Some(Vec::new()),
         keep_nulls,
     };
     if let Value::Object(map) = object {
-        pruner.object(map, root, root.marks.preserve, true, &Path::ROOT);
+        pruner.object(map, root, root.flags.preserve, true, &Path::ROOT);
     }
     let mut unknown = pruner.unknown.unwrap_or_default();
     unknown.sort();
@@ -60,15 +62,15 @@ impl Pruner {
     fn value(&mut self, value: &mut Value, node: Option<&Node>, kept: bool, path: &Path<'_>) {
         match (value, node) {
             (Value::Object(map), Some(node)) => {
-                let preserve = kept || node.marks.preserve;
-                self.object(map, node, preserve, node.marks.embedded, path);
+                let preserve = kept || node.flags.preserve;
+                self.object(map, node, preserve, node.flags.embedded, path);
             }
             (Value::Object(map), None) if !kept => {
                 map.keys().for_each(|name| self.record(path, name));
                 map.clear();
             }
             (Value::Array(items), node) => {
-                let kept = kept || node.is_some_and(|node| node.marks.preserve);
+                let kept = kept || node.is_some_and(|node| node.flags.preserve);
                 let below = node.and_then(|node| node.items.as_deref());
                 if below.is_none() && kept {
                     return;
@@ -103,7 +105,7 @@ impl Pruner {
             let below = child.node().map(Arc::as_ref);
             if value.is_null() {
                 // A null that means nothing. One that stands for a default is replaced later.
-                let means = |node: &Node| node.marks.nullable || node.default.is_some();
+                let means = |node: &Node| node.flags.nullable || node.default.is_some();
                 return self.keep_nulls || below.is_none_or(means);
             }
             self.value(value, below, false, &path.field(name));
@@ -113,7 +115,7 @@ impl Pruner {
 
     fn record(&mut self, path: &Path<'_>, name: &str) {
         if let Some(unknown) = &mut self.unknown
-            && unknown.len() < MAX_TOLD
+            && unknown.len() < MAX_REPORTED
         {
             unknown.push(path.field(name).to_string());
         }
@@ -125,7 +127,7 @@ pub(super) fn settle_numbers(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
             let whole = number.as_f64().filter(|float| float.fract() == 0.0);
-            if let Some(float) = whole.filter(|float| float.abs() < MAX_WHOLE) {
+            if let Some(float) = whole.filter(|float| float.abs() < MAX_EXACT_INTEGER) {
                 *number = (float as i64).into();
             }
         }
@@ -137,7 +139,7 @@ pub(super) fn settle_numbers(value: &mut Value) {
 
 /// Fills in defaults.
 pub(super) fn fill(value: &mut Value, node: &Node) {
-    if !node.marks.defaults {
+    if !node.flags.defaults {
         return;
     }
     match value {
@@ -179,7 +181,7 @@ pub(super) fn fill(value: &mut Value, node: &Node) {
 
 fn replace_null(value: &mut Value, node: &Node) {
     if value.is_null()
-        && !node.marks.nullable
+        && !node.flags.nullable
         && let Some(default) = &node.default
     {
         *value = (**default).clone();
@@ -189,12 +191,12 @@ fn replace_null(value: &mut Value, node: &Node) {
 /// What to do with malformed metadata.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Malformed {
-    Refuse,
+    Reject,
     /// Objects from the store may have been written before anybody looked.
     Drop,
 }
 
-/// Decodes `metadata` of a resource in place; answers unknown fields.
+/// Decodes `metadata` of a resource in place; returns unknown fields.
 pub(super) fn decode_metadata(
     resource: &mut Map<String, Value>,
     malformed: Malformed,
@@ -206,7 +208,7 @@ pub(super) fn decode_metadata(
         *metadata = Value::Object(Map::new());
     }
     let whole = match malformed {
-        Malformed::Refuse => None,
+        Malformed::Reject => None,
         Malformed::Drop => Some(metadata.clone()),
     };
     match (
@@ -249,12 +251,12 @@ pub(super) fn coerce(
     path: &FieldPath<'_>,
     unknown: &mut Vec<String>,
 ) -> Result<(), Box<FieldError>> {
-    if !node.marks.embeds {
+    if !node.flags.embeds {
         return Ok(());
     }
     match value {
         Value::Object(map) => {
-            if node.marks.embedded {
+            if node.flags.embedded {
                 coerce_resource(map, malformed, path, unknown)?;
             }
             for (name, value) in map.iter_mut() {
@@ -299,25 +301,25 @@ fn coerce_resource(
             }
         }
     }
-    let place = path.child("metadata");
+    let location = path.child("metadata");
     let before = match malformed {
-        Malformed::Refuse => map.get("metadata").cloned(),
+        Malformed::Reject => map.get("metadata").cloned(),
         Malformed::Drop => None,
     };
     match decode_metadata(map, malformed) {
         Ok(found) => {
-            let told = found.into_iter().filter_map(|error| match error {
-                StrictError::Unknown(field) => Some(format!("{place}.{field}")),
+            let reported = found.into_iter().filter_map(|error| match error {
+                StrictError::Unknown(field) => Some(format!("{location}.{field}")),
                 StrictError::Duplicate(_) | StrictError::Yaml(_) => None,
             });
-            unknown.extend(told.take(MAX_TOLD.saturating_sub(unknown.len())));
+            unknown.extend(reported.take(MAX_REPORTED.saturating_sub(unknown.len())));
             Ok(())
         }
         Err(error) => {
             let mut before = before.unwrap_or_default();
             before.sort_all_objects();
             Err(Box::new(FieldError::invalid(
-                &place,
+                &location,
                 before,
                 error.to_string(),
             )))
@@ -325,7 +327,7 @@ fn coerce_resource(
     }
 }
 
-/// Takes out of an object what its schema does not know, and decodes the metadata in it; answers what is gone.
+/// Takes out of an object what its schema does not know, and decodes the metadata in it; returns what is gone.
 pub(super) fn fit(
     object: &mut Value,
     root: &Node,
@@ -345,7 +347,7 @@ pub(super) fn fit(
             .into_iter()
             .map(StrictError::Unknown),
     );
-    if root.marks.embeds {
+    if root.flags.embeds {
         let mut unknown = Vec::new();
         coerce_below(object, root, malformed, &mut unknown)?;
         unknown.sort();

@@ -1,11 +1,13 @@
-//! Whether the defaults of a schema fulfil it.
+//! Whether the defaults of a schema satisfy it.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, go_quote};
 use serde_json::Value;
 
 use super::compiled::{Node, Types};
 use super::complete::{Malformed, coerce, prune};
-use super::{check, embedded, evaluate, growth};
+use super::{check, default_size, embedded, evaluate};
 use crate::props::Props;
 
 /// What is said of a default that its schema would prune.
@@ -21,14 +23,14 @@ pub(super) fn check_defaults(
     root: bool,
     errors: &mut FieldErrors,
 ) {
-    if !node.marks.defaults || errors.is_full() {
+    if !node.flags.defaults || errors.is_full() {
         return;
     }
     if let Some(default) = schema.get("default") {
         let path = path.child("default");
         let mut found = FieldErrors::new();
         if node.default_size.is_too_large() {
-            found.push(FieldError::forbidden(&path, growth::too_large()));
+            found.push(FieldError::forbidden(&path, default_size::too_large()));
         }
         if let (true, Value::Object(map)) = (root, default) {
             embedded::check_resource(map, &path, &mut found);
@@ -63,14 +65,14 @@ pub(super) fn check_defaults(
 /// No value is of a type that does not exist.
 fn check_unknown_type(
     default: &Value,
-    wanted: &str,
+    expected: &str,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
     let found = Types::of(default);
-    if !wanted.is_empty() && Types::parse(wanted) == Types::ANY && found != Types::ANY {
+    if !expected.is_empty() && Types::parse(expected) == Types::ANY && found != Types::ANY {
         let found = found.name();
-        let detail = format!(" in body must be of type {wanted}: {}", go_quote(found));
+        let detail = format!(" in body must be of type {expected}: {}", go_quote(found));
         errors.push(FieldError::type_invalid(path, found, detail));
     }
 }
@@ -88,7 +90,7 @@ fn check_default(
         errors.push(FieldError::invalid(path, default, UNKNOWN_FIELDS));
     }
     let mut coerced = default.clone();
-    if let Err(error) = coerce(&mut coerced, node, Malformed::Refuse, path, &mut Vec::new()) {
+    if let Err(error) = coerce(&mut coerced, node, Malformed::Reject, path, &mut Vec::new()) {
         errors.push(*error);
         return;
     }

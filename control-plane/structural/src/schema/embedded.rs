@@ -1,4 +1,6 @@
 //! Objects within objects (`x-kubernetes-embedded-resource`) have valid types and metadata.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
 use api_machinery::{
     FieldError, FieldErrors, FieldPath, Form, ObjectExt, ObjectMutExt, Schema as Builtin, decode,
@@ -16,12 +18,12 @@ pub(super) fn check_embedded(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    if !node.marks.embeds || errors.is_full() {
+    if !node.flags.embeds || errors.is_full() {
         return;
     }
     match value {
         Value::Object(map) => {
-            if node.marks.embedded {
+            if node.flags.embedded {
                 check_resource(map, path, errors);
             }
             for (name, value) in map {
@@ -52,11 +54,11 @@ pub(super) fn check_resource(
     errors: &mut FieldErrors,
 ) {
     for name in ["apiVersion", "kind"] {
-        let place = path.child(name);
+        let location = path.child(name);
         match map.get(name) {
-            None => errors.push(FieldError::required(&place, "")),
+            None => errors.push(FieldError::required(&location, "")),
             Some(Value::String(text)) if text.is_empty() => {
-                errors.push(FieldError::invalid(&place, "", "must not be empty"));
+                errors.push(FieldError::invalid(&location, "", "must not be empty"));
             }
             Some(Value::String(text)) if name == "kind" => {
                 let wrong = dns_1035_label_errors(&text.to_lowercase());
@@ -64,15 +66,15 @@ pub(super) fn check_resource(
                     let wrong = wrong.join(",");
                     let detail =
                         format!("may have mixed case, but should otherwise match: {wrong}");
-                    errors.push(FieldError::invalid(&place, text.as_str(), detail));
+                    errors.push(FieldError::invalid(&location, text.as_str(), detail));
                 }
             }
             Some(Value::String(text)) if text.matches('/').count() > 1 => {
                 let detail = format!("unexpected GroupVersion string: {text}");
-                errors.push(FieldError::invalid(&place, text.as_str(), detail));
+                errors.push(FieldError::invalid(&location, text.as_str(), detail));
             }
             Some(Value::String(_)) => {}
-            Some(other) => errors.push(FieldError::invalid(&place, other, "must be a string")),
+            Some(other) => errors.push(FieldError::invalid(&location, other, "must be a string")),
         }
     }
     if let Some(metadata) = map.get("metadata") {
@@ -88,8 +90,8 @@ fn check_metadata(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErro
         &mut decoded,
         Form::Complete,
     ) {
-        let place = path.child("metadata");
-        errors.push(FieldError::invalid(&place, metadata, error.to_string()));
+        let location = path.child("metadata");
+        errors.push(FieldError::invalid(&location, metadata, error.to_string()));
         return;
     }
     let mut resource = json!({"metadata": decoded});

@@ -1,7 +1,9 @@
 //! Evaluates the rules of a schema on an object.
 //!
-//! Rules see the value of their place as `self`, and on updates the old one as `oldSelf` where the two can be told to belong
-//! together. A rule that was broken before is no error as long as its value stays (KEP-4008), but the user is told.
+//! Rules see the value of their location as `self`, and on updates the old one as `oldSelf` where the two can be shown to belong
+//! together. A rule that was broken before is no error as long as its value stays (KEP-4008), but the user is warned.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel`.
 
 use std::collections::HashMap;
 
@@ -11,12 +13,12 @@ use serde_json::Value;
 
 use super::compiled::{Child, Node, list_key};
 use super::expression::{Compiled, Reason, Rule};
-use super::path::{NOWHERE, OBJECT};
+use super::path::{EMPTY_PATH, OBJECT};
 
 /// Bytes that a message may have which an expression makes.
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 
-/// Broken rules that a user is told of though they were broken before.
+/// Broken rules that a user is warned of though they were broken before.
 const MAX_WARNINGS: usize = 100;
 
 /// No rule follows.
@@ -29,25 +31,25 @@ struct Pair<'v> {
     old: &'v Value,
 }
 
-/// What tells whether a broken rule was broken before.
+/// What says whether a broken rule was broken before.
 #[derive(Clone, Copy, Default)]
-struct Before<'v> {
+struct RatchetState<'v> {
     here: Option<Pair<'v>>,
-    /// The nearest place above that has an old value.
+    /// The nearest location above that has an old value.
     above: Option<Pair<'v>>,
 }
 
-impl<'v> Before<'v> {
+impl<'v> RatchetState<'v> {
     fn is_unchanged(self) -> bool {
         self.here
             .or(self.above)
             .is_some_and(|pair| pair.new == pair.old)
     }
 
-    fn below(self, here: Option<Pair<'v>>) -> Before<'v> {
+    fn below(self, here: Option<Pair<'v>>) -> RatchetState<'v> {
         match self.here {
             None => self,
-            above => Before { here, above },
+            above => RatchetState { here, above },
         }
     }
 }
@@ -58,7 +60,7 @@ struct Evaluation<'e> {
     budget: Budget,
 }
 
-/// Evaluates all rules of an object; answers sentences about rules that were broken before.
+/// Evaluates all rules of an object; returns messages about rules that were broken before.
 pub(super) fn evaluate(
     root: &Node,
     object: &Value,
@@ -71,8 +73,8 @@ pub(super) fn evaluate(
         budget: Budget::new(LIMIT_PER_OBJECT),
     };
     let here = old.map(|old| Pair { new: object, old });
-    let before = Before { here, above: None };
-    // What remains unchecked has been told.
+    let before = RatchetState { here, above: None };
+    // What remains unchecked has been reported.
     let _ = evaluation.value(root, object, old, before, &OBJECT, true);
     evaluation.warnings
 }
@@ -92,7 +94,7 @@ pub(super) fn evaluate_default(
             warnings: Vec::new(),
             budget,
         };
-        let _ = evaluation.value(node, value, old, Before::default(), path, false);
+        let _ = evaluation.value(node, value, old, RatchetState::default(), path, false);
         if errors.len() > before {
             return;
         }
@@ -105,11 +107,11 @@ impl Evaluation<'_> {
         node: &'v Node,
         value: &'v Value,
         old: Option<&'v Value>,
-        before: Before<'v>,
+        before: RatchetState<'v>,
         path: &FieldPath<'_>,
         root: bool,
     ) -> Result<(), Stop> {
-        if !node.marks.rules || value.is_null() || self.errors.is_full() {
+        if !node.flags.rules || value.is_null() || self.errors.is_full() {
             return Ok(());
         }
         let old = old.filter(|old| !old.is_null());
@@ -122,20 +124,20 @@ impl Evaluation<'_> {
             Value::Array(items) => self.items(node, items, old, before, path),
             Value::Object(map) => {
                 for (name, value) in map {
-                    let (below, place) = match node.child(name) {
+                    let (below, location) = match node.child(name) {
                         Child::Property(below) => (below, path.child(name)),
                         Child::Entry(below) => (below, path.key(name)),
                         Child::Any | Child::Unknown => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
                     let before = match name.as_str() {
-                        "apiVersion" | "kind" if root => Before::default(),
+                        "apiVersion" | "kind" if root => RatchetState::default(),
                         _ => {
                             let theirs = before.here.and_then(|pair| pair.old.get(name));
                             before.below(theirs.map(|old| Pair { new: value, old }))
                         }
                     };
-                    self.value(below, value, old, before, &place, false)?;
+                    self.value(below, value, old, before, &location, false)?;
                 }
                 Ok(())
             }
@@ -148,10 +150,10 @@ impl Evaluation<'_> {
         node: &'v Node,
         items: &'v [Value],
         old: Option<&'v Value>,
-        before: Before<'v>,
+        before: RatchetState<'v>,
         path: &FieldPath<'_>,
     ) -> Result<(), Stop> {
-        let Some(below) = node.items.as_deref().filter(|below| below.marks.rules) else {
+        let Some(below) = node.items.as_deref().filter(|below| below.flags.rules) else {
             return Ok(());
         };
         let keyed = node.list_type == Some(ListType::Map);
@@ -189,7 +191,7 @@ impl Evaluation<'_> {
         node: &'v Node,
         value: &'v Value,
         old: Option<&'v Value>,
-        before: Before<'v>,
+        before: RatchetState<'v>,
         path: &FieldPath<'_>,
         root: bool,
     ) -> Result<(), Stop> {
@@ -198,7 +200,7 @@ impl Evaluation<'_> {
             return Ok(());
         }
         let whole = cel::Resource(node);
-        let schema: &dyn cel::Schema = if root || node.marks.embedded {
+        let schema: &dyn cel::Schema = if root || node.flags.embedded {
             &whole
         } else {
             node
@@ -242,11 +244,11 @@ impl Evaluation<'_> {
             }
         }
         let message = self.message(rule, compiled, &activation, path, type_name)?;
-        let place = match &*rule.field {
+        let location = match &*rule.field {
             "" => *path,
             field => path.child(field),
         };
-        let error = broken(rule, node, value, &place, message);
+        let error = broken(rule, node, value, &location, message);
         if !compiled.reads_old && before.is_unchanged() {
             if self.warnings.len() < MAX_WARNINGS {
                 self.warnings.push(error.to_string());
@@ -306,7 +308,7 @@ impl Evaluation<'_> {
 /// The root of an object has a name of its own in upstream's errors.
 fn named(mut error: FieldError) -> FieldError {
     if error.field.is_empty() {
-        error.field = NOWHERE.to_owned();
+        error.field = EMPTY_PATH.to_owned();
     }
     error
 }

@@ -19,14 +19,14 @@ pub(crate) enum Reason {
     Duplicate,
 }
 
-/// One rule as the definition states it.
+/// One rule as the CRD states it.
 #[derive(Debug)]
 pub(crate) struct Rule {
     pub expression: Box<str>,
     pub message: Box<str>,
     pub message_expression: Box<str>,
     pub reason: Reason,
-    /// Where errors are shown, below the rule's own place; empty for that place.
+    /// Where errors are shown, below the rule's own location; empty for that location.
     pub field: Box<str>,
     /// `optionalOldSelf`, where it is given.
     pub optional_old: Option<bool>,
@@ -143,7 +143,7 @@ pub(crate) fn with_environment<T>(
     use_it: impl FnOnce(Option<Environment<'_>>) -> T,
 ) -> T {
     let whole = Resource(node);
-    let schema: &dyn cel::Schema = if resource || node.marks.embedded {
+    let schema: &dyn cel::Schema = if resource || node.flags.embedded {
         &whole
     } else {
         node
@@ -201,11 +201,11 @@ impl cel::Schema for Node {
     }
 
     fn is_nullable(&self) -> bool {
-        self.marks.nullable
+        self.flags.nullable
     }
 
     fn is_embedded_resource(&self) -> bool {
-        self.marks.embedded
+        self.flags.embedded
     }
 
     fn max_size(&self) -> Option<i64> {

@@ -1,20 +1,20 @@
-//! What checks found wrong, each thing once, as far as an answer tells it.
+//! What checks found wrong, each thing once, as far as a response reports it.
 
 use std::collections::HashSet;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath};
 
-use super::path::{NOWHERE, Path};
+use super::path::{EMPTY_PATH, Path};
 
-/// Failures that are kept while a value is checked; an answer tells fewer.
-const MAX_KEPT: usize = 2000;
+/// Failures that are kept while a value is checked; a response reports fewer.
+const MAX_FAILURES: usize = 2000;
 
 /// Failures of one value, relative to where its check began.
 #[derive(Debug)]
 pub(super) struct Failures<'p> {
     /// The field in which the check began; empty for the object itself.
     prefix: &'p str,
-    /// With the text that tells whether it is the same.
+    /// With the text that says whether it is the same.
     found: Vec<(String, FieldError)>,
 }
 
@@ -41,13 +41,13 @@ impl<'p> Failures<'p> {
         message: String,
         make: impl FnOnce(&FieldPath<'_>, &str) -> FieldError,
     ) {
-        if self.found.len() >= MAX_KEPT {
+        if self.found.len() >= MAX_FAILURES {
             return;
         }
         let relative = path.to_string();
         let relative = relative.strip_prefix('.').unwrap_or(&relative);
         let full = match (self.prefix, relative) {
-            ("", "") => NOWHERE.to_owned(),
+            ("", "") => EMPTY_PATH.to_owned(),
             ("", relative) => relative.to_owned(),
             (prefix, "") => prefix.to_owned(),
             (prefix, relative) => format!("{prefix}.{relative}"),
@@ -64,11 +64,11 @@ impl<'p> Failures<'p> {
     }
 
     pub(super) fn report(self, errors: &mut FieldErrors) {
-        let mut said = HashSet::new();
+        let mut stated = HashSet::new();
         let first = self
             .found
             .into_iter()
-            .filter(|(message, _)| said.insert(message.clone()));
+            .filter(|(message, _)| stated.insert(message.clone()));
         errors.extend(first.map(|(_, error)| error));
     }
 }

@@ -1,4 +1,6 @@
 //! `format` of strings and numbers. What is accepted is what upstream's checks accept, which is more than the standards do.
+//!
+//! Upstream: `vendor/k8s.io/kube-openapi/pkg/validation/strfmt`.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
@@ -420,32 +422,7 @@ fn is_date_time(text: &str) -> bool {
 
 /// Go's durations, and numbers with a unit anywhere in the text: `1 hour`, `P1D`.
 fn is_duration(text: &str) -> bool {
-    static PARTS: LazyLock<Regex> = LazyLock::new(|| fixed(r"([0-9]+)[\t\n\f\r ]*([A-Za-zµ]+)"));
-    const WHOLE: &[&str] = &["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk"];
-    const BEGINNINGS: &[&str] = &[
-        "nano", "micro", "milli", "sec", "min", "hour", "day", "week",
-    ];
-    if is_go_duration(text) {
-        return true;
-    }
-    let mut found = false;
-    for part in PARTS.captures_iter(text) {
-        if part[1].parse::<i64>().is_err() {
-            return false;
-        }
-        let unit = part[2].to_lowercase();
-        found |=
-            WHOLE.contains(&unit.as_str()) || BEGINNINGS.iter().any(|name| unit.starts_with(name));
-    }
-    found
-}
-
-/// `1h30m`, `-1.5s`, `0`.
-fn is_go_duration(text: &str) -> bool {
-    static GO: LazyLock<Regex> = LazyLock::new(|| {
-        fixed(r"^[-+]?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$")
-    });
-    GO.is_match(text)
+    component_helpers::parse_strfmt_duration(text).is_some()
 }
 
 #[cfg(test)]
@@ -497,7 +474,7 @@ mod tests {
             let known = Format::parse("string", format).expect(format);
             assert!(known.accepts(yes), "{format} {yes}");
             assert!(!known.accepts(no), "{format} {no}");
-            // Whatever the answer is.
+            // Whatever the result is.
             known.accepts(&"9".repeat(100_001));
         }
         assert_eq!(Format::parse("string", "nonsense"), None);

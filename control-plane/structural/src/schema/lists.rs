@@ -1,4 +1,6 @@
 //! Lists that are sets or maps: no item, or no key, may occur twice.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/listtype`.
 
 use std::collections::HashMap;
 
@@ -14,7 +16,7 @@ pub(super) fn check_unique(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    if !node.marks.unique || errors.is_full() {
+    if !node.flags.unique || errors.is_full() {
         return;
     }
     match value {

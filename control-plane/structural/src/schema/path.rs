@@ -69,7 +69,7 @@ impl fmt::Display for Path<'_> {
 }
 
 /// How upstream names a path that has no steps.
-pub(crate) const NOWHERE: &str = "<nil>";
+pub(crate) const EMPTY_PATH: &str = "<nil>";
 
 /// The root of an object as a [`FieldPath`]: fields below it have no dot.
 pub(crate) const OBJECT: FieldPath<'static> = FieldPath::root("");

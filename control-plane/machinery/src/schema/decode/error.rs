@@ -6,16 +6,16 @@ use crate::schema::json::MAX_STRICT_ERRORS;
 use crate::schema::{Definition, Field};
 use crate::status::go_quote;
 
-/// A value does not fit its type. The API answers 400 BadRequest with
+/// A value does not fit its type. The API responds with 400 BadRequest with
 /// `KIND in version "VERSION" cannot be handled as a KIND: ` and this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("json: cannot unmarshal {value} into Go {place} of type {go_type}")]
+    #[error("json: cannot unmarshal {value} into Go {location} of type {go_type}")]
     Mismatch {
         /// What was found: `string`, `number 1.5`, `object`.
         value: String,
         go_type: String,
-        place: Place,
+        location: Location,
     },
     /// A quantity, time or base64 text that does not parse.
     #[error("{0}")]
@@ -49,13 +49,13 @@ impl DecodeError {
 
 /// Where a mismatch is: the innermost struct and the path of field names from the root, without indices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     structure: Option<&'static str>,
     /// Innermost first.
     path: Vec<&'static str>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(structure) = self.structure else {
             return out.write_str("value");
@@ -73,19 +73,19 @@ impl DecodeError {
         DecodeError::Mismatch {
             value: value.into(),
             go_type: go_type.into(),
-            place: Place::default(),
+            location: Location::default(),
         }
     }
 
     /// Adds the field in which the error occurred.
     pub(super) fn within(mut self, definition: &Definition, field: &Field) -> DecodeError {
-        if let DecodeError::Mismatch { place, .. } = &mut self {
-            place.structure.get_or_insert(definition.short_name());
-            place.path.push(field.name);
+        if let DecodeError::Mismatch { location, .. } = &mut self {
+            location.structure.get_or_insert(definition.short_name());
+            location.path.push(field.name);
             // Inlined structs are part of Go's path: outermost last here.
             for inlined in field.inlined.unwrap_or_default().rsplit(',') {
                 if let Some((name, _)) = inlined.split_once(':') {
-                    place.path.push(name);
+                    location.path.push(name);
                 }
             }
         }
@@ -93,7 +93,7 @@ impl DecodeError {
     }
 }
 
-/// A field that strict validation refuses and that otherwise is dropped, or its earlier values are.
+/// A field that strict validation rejects and that otherwise is dropped, or its earlier values are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StrictError {
     #[error("unknown field {}", go_quote(.0))]
@@ -115,9 +115,9 @@ impl StrictError {
     }
 }
 
-/// The text with which `fieldValidation=Strict` refuses an object, after the same prefix as [`DecodeError`]'s.
+/// The text with which `fieldValidation=Strict` rejects an object, after the same prefix as [`DecodeError`]'s.
 pub fn strict_decoding_message(errors: &[StrictError]) -> String {
-    let told = errors.iter().take(MAX_STRICT_ERRORS);
-    let texts: Vec<String> = told.map(StrictError::to_string).collect();
+    let reported = errors.iter().take(MAX_STRICT_ERRORS);
+    let texts: Vec<String> = reported.map(StrictError::to_string).collect();
     format!("strict decoding error: {}", texts.join(", "))
 }

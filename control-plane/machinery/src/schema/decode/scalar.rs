@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use serde_json::Value;
 
 use super::DecodeError;
-use crate::quantity::{QuantityError, canonical_quantity};
 use crate::schema::{Schema, Type, base64, time};
+use crate::{QuantityError, canonical_quantity};
 
 /// Go's spelling of a type where it does not follow from the table's type.
 pub(super) type GoType = Option<&'static str>;

@@ -248,7 +248,7 @@ fn golden_objects_are_unchanged() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// The first place where two values differ.
+/// The first location where two values differ.
 fn difference(path: &str, before: &Value, after: &Value) -> String {
     match (before, after) {
         (Value::Object(before), Value::Object(after)) => {

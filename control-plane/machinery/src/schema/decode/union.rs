@@ -17,7 +17,7 @@ impl Decoder<'_> {
             return Ok(());
         };
         let name = format!("{package}JSONSchemaProps");
-        let props = Type::Struct(self.schema.named(&name).expect("lies beside its unions"));
+        let props = Type::Struct(self.schema.named(&name).expect("defined beside its unions"));
         let known = self.unknown.len();
         match value {
             Value::Object(_) => self.value(props, value, None)?,

@@ -1,4 +1,4 @@
-//! Where strict errors stand in a document: upstream's decoder tells unknown and duplicate fields in the order of the text.
+//! Where strict errors stand in a document: upstream's decoder reports unknown and duplicate fields in the order of the text.
 //!
 //! Duplicates are found when a document is parsed and unknown fields when the value is decoded. The text is walked once more
 //! only where it has both.
@@ -18,22 +18,25 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
     if errors.iter().all(unknown) || !errors.iter().any(unknown) {
         return;
     }
-    let mut places = Places::default();
+    let mut positions = Positions::default();
     for (index, error) in errors.iter().enumerate() {
         let (path, occurrence) = match error {
             StrictError::Unknown(path) => (path, 1),
             StrictError::Duplicate(path) => (path, 2),
-            // The document is no JSON, and what its own parser says comes first.
+            // The document is not JSON, and what its own parser says comes first.
             StrictError::Yaml(_) => return,
         };
-        places.wanted.insert((path.clone(), occurrence), index);
+        positions.expected.insert((path.clone(), occurrence), index);
     }
-    places.order = vec![usize::MAX; errors.len()];
+    positions.order = vec![usize::MAX; errors.len()];
     let mut deserializer = serde_json::Deserializer::from_slice(document);
-    // What cannot be parsed was refused before.
-    if Walk(&mut places, "").deserialize(&mut deserializer).is_ok() {
-        let mut sorted: Vec<_> = places.order.iter().zip(errors.iter().cloned()).collect();
-        sorted.sort_by_key(|(place, _)| **place);
+    // What cannot be parsed was rejected before.
+    if Walk(&mut positions, "")
+        .deserialize(&mut deserializer)
+        .is_ok()
+    {
+        let mut sorted: Vec<_> = positions.order.iter().zip(errors.iter().cloned()).collect();
+        sorted.sort_by_key(|(position, _)| **position);
         for (slot, (_, error)) in errors.iter_mut().zip(sorted) {
             *slot = error;
         }
@@ -41,17 +44,17 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
 }
 
 #[derive(Default)]
-struct Places {
+struct Positions {
     /// Path and whether its first or second occurrence is meant, with the error's index.
-    wanted: HashMap<(String, u8), usize>,
+    expected: HashMap<(String, u8), usize>,
     /// For each error the number of errors before it.
     order: Vec<usize>,
     found: usize,
 }
 
-impl Places {
+impl Positions {
     fn meet(&mut self, path: &str, occurrence: u8) {
-        if let Some(index) = self.wanted.remove(&(path.to_owned(), occurrence)) {
+        if let Some(index) = self.expected.remove(&(path.to_owned(), occurrence)) {
             self.order[index] = self.found;
             self.found += 1;
         }
@@ -59,13 +62,13 @@ impl Places {
 }
 
 /// Walks a value below a path.
-struct Walk<'a>(&'a mut Places, &'a str);
+struct Walk<'a>(&'a mut Positions, &'a str);
 
 impl<'de> DeserializeSeed<'de> for Walk<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        if self.0.wanted.is_empty() {
+        if self.0.expected.is_empty() {
             return IgnoredAny::deserialize(deserializer).map(drop);
         }
         deserializer.deserialize_any(self)
@@ -130,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_and_duplicate_fields_are_told_as_they_stand() {
+    fn unknown_and_duplicate_fields_are_reported_as_they_stand() {
         let unknown = |path: &str| StrictError::Unknown(path.to_owned());
         let duplicate = |path: &str| StrictError::Duplicate(path.to_owned());
         let text = br#"{"a":1,"spec":{"replicas":1,"x":1,"replicas":2},"list":[{},{"y":1}],"a":2}"#;

@@ -1,4 +1,4 @@
-//! Why a text is no JSON, in the words of Go's scanner.
+//! Why a text is not JSON, in the words of Go's scanner.
 //!
 //! It is here for messages only: it runs after parsing failed. It builds no values.
 

@@ -10,7 +10,7 @@ use crate::schema::format::Format;
 /// The largest integer that every JSON parser keeps.
 const MAX_SAFE: f64 = 9_007_199_254_740_991.0;
 
-/// Whether a float stands for an integer, but for rounding.
+/// Whether a float stands for an integer, except for rounding.
 pub(super) fn is_whole(number: f64) -> bool {
     const TOLERANCE: f64 = 1e-9;
     if !number.is_finite() || number.abs() > MAX_SAFE {

@@ -1,0 +1,83 @@
+//! What an evaluation has cost so far, and where it must stop.
+//!
+//! Cost is counted as upstream counts it. Steps are ours: they bound what upstream's costs leave out, such as comparing lists
+//! whose items are the same list a thousand times.
+//!
+//! Upstream: `vendor/github.com/google/cel-go/interpreter/runtimecost.go`.
+
+use crate::error::{Error, ErrorKind};
+
+/// Some 5 ns each.
+const MAX_STEPS: u64 = 20_000_000;
+
+/// What a value in a new list counts for: most of it is the memory that it takes.
+const STEPS_PER_VALUE: usize = 8;
+
+/// Bytes of one text that an expression may make.
+const MAX_TEXT: usize = 10 << 20;
+
+pub(crate) struct CostTracker {
+    cost: u64,
+    limit: u64,
+    steps: u64,
+}
+
+impl CostTracker {
+    pub(crate) fn new(limit: u64) -> CostTracker {
+        CostTracker {
+            cost: 0,
+            limit,
+            steps: 0,
+        }
+    }
+
+    pub(crate) fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    #[inline]
+    pub(crate) fn spend(&mut self, cost: u64) -> Result<(), Error> {
+        self.cost = self.cost.saturating_add(cost);
+        if self.cost > self.limit {
+            return Err(exceeded());
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn step(&mut self, steps: usize) -> Result<(), Error> {
+        self.steps = self.steps.saturating_add(steps as u64);
+        if self.steps > MAX_STEPS {
+            return Err(exceeded());
+        }
+        Ok(())
+    }
+
+    /// Asked before so many values are put into a new list.
+    pub(crate) fn values(&mut self, count: usize) -> Result<(), Error> {
+        self.step(count.saturating_mul(STEPS_PER_VALUE))
+    }
+
+    /// Asked before something is made that costs so much.
+    pub(crate) fn afford(&self, cost: u64) -> Result<(), Error> {
+        if self.cost.saturating_add(cost) > self.limit.min(MAX_STEPS) {
+            return Err(exceeded());
+        }
+        Ok(())
+    }
+
+    /// Asked before a text of this length is made.
+    pub(crate) fn text(&mut self, length: usize) -> Result<(), Error> {
+        if length > MAX_TEXT {
+            return Err(exceeded());
+        }
+        self.step(length / 16)
+    }
+}
+
+fn exceeded() -> Error {
+    Error::new(
+        ErrorKind::Cost,
+        "operation cancelled: actual cost limit exceeded",
+    )
+}

@@ -1,0 +1,78 @@
+//! What pods and volumes name: the one place where the node authorizer and admission look for it.
+//!
+//! Which fields hold names is found in the schema ([`References`]), once for each kind.
+//!
+//! Upstream: `pkg/api/v1/pod/util.go`.
+
+use std::sync::LazyLock;
+
+use serde_json::Value;
+
+use crate::{ObjectExt, References, Referent, Schema};
+
+/// Marks a mirror pod, the API's copy of a static pod: it must grant that node no access.
+pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+
+static POD: LazyLock<[(Referent, References); 5]> = LazyLock::new(|| {
+    [
+        Referent::Secret,
+        Referent::ConfigMap,
+        Referent::ServiceAccount,
+        Referent::PersistentVolumeClaim,
+        Referent::ResourceClaim,
+    ]
+    .map(|referent| (referent, fields_of("Pod", referent)))
+});
+static VOLUME_SECRETS: LazyLock<References> =
+    LazyLock::new(|| fields_of("PersistentVolume", Referent::Secret));
+
+fn fields_of(kind: &str, referent: Referent) -> References {
+    let schema = Schema::global();
+    let root = schema.kind("", "v1", kind);
+    References::new(schema, root.expect("a kind of the core"), referent)
+}
+
+/// The fields by which pods name objects of a kind.
+pub fn pod_references(referent: Referent) -> &'static References {
+    let found = POD.iter().find(|(known, _)| *known == referent);
+    &found.expect("every kind is listed").1
+}
+
+pub fn is_mirror(pod: &Value) -> bool {
+    pod.field(&["metadata", "annotations", MIRROR_ANNOTATION])
+        .is_some()
+}
+
+/// Whether a pod needs the object `name` of its own namespace.
+pub fn pod_names(pod: &Value, referent: Referent, name: &str) -> bool {
+    pod_references(referent).any(pod, &mut |found| found.name == name)
+        || referent == Referent::PersistentVolumeClaim && is_ephemeral_claim(pod, name)
+}
+
+/// Whether a claim was made for one of the pod's volumes; it is called after both.
+fn is_ephemeral_claim(pod: &Value, name: &str) -> bool {
+    let volume = name.strip_prefix(pod.name());
+    let volume = volume.and_then(|rest| rest.strip_prefix('-'));
+    volume.is_some_and(|volume| {
+        let mut volumes = pod.list(&["spec", "volumes"]).iter();
+        volumes.any(|v| v.get("ephemeral").is_some() && v.text(&["name"]) == volume)
+    })
+}
+
+/// Whether a node that mounts the volume needs the Secret for it.
+pub fn volume_names_secret(volume: &Value, namespace: &str, name: &str) -> bool {
+    let claim_namespace = volume.text(&["spec", "claimRef", "namespace"]);
+    VOLUME_SECRETS.any(volume, &mut |secret| {
+        let own = match secret.namespace {
+            "" => claim_namespace,
+            own => own,
+        };
+        // Some are for the driver's controller alone.
+        let for_nodes = || {
+            !secret
+                .path_steps()
+                .any(|(field, _)| field.starts_with("controller"))
+        };
+        secret.name == name && own == namespace && for_nodes()
+    })
+}

@@ -1,0 +1,265 @@
+//! A CustomResourceDefinition (CRD) in the form in which the server works with it.
+//!
+//! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apis/apiextensions`.
+
+use std::sync::Arc;
+
+use api_machinery::{ObjectExt, SelectableField, group_version, version_priority};
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::props::Props;
+use crate::schema::Schemas;
+use crate::{Columns, Scale, Schema, Version};
+
+/// The names of a custom resource.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Names {
+    pub plural: Box<str>,
+    pub singular: Box<str>,
+    pub kind: Box<str>,
+    pub list_kind: Box<str>,
+    pub short_names: Box<[Box<str>]>,
+    pub categories: Box<[Box<str>]>,
+}
+
+impl Names {
+    /// Those that a CRD asks for. Older servers stored CRDs without the names that follow from others.
+    pub(crate) fn requested(object: &Value) -> Names {
+        let mut names = Names::new(object.field(&["spec", "names"]));
+        if names.singular.is_empty() {
+            names.singular = names.kind.to_lowercase().into();
+        }
+        if names.list_kind.is_empty() && !names.kind.is_empty() {
+            names.list_kind = format!("{}List", names.kind).into();
+        }
+        names
+    }
+
+    /// From `spec.names` or `status.acceptedNames`.
+    pub(crate) fn new(names: Option<&Value>) -> Names {
+        let names = Props(names.unwrap_or(&Value::Null));
+        Names {
+            plural: names.text("plural").into(),
+            singular: names.text("singular").into(),
+            kind: names.text("kind").into(),
+            list_kind: names.text("listKind").into(),
+            short_names: names.texts("shortNames").map(Box::from).collect(),
+            categories: names.texts("categories").map(Box::from).collect(),
+        }
+    }
+}
+
+/// How objects go from one version to another.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Conversion {
+    /// Only `apiVersion` changes. The result goes through [`Schema::fit`] of the other version.
+    None,
+    /// A webhook is asked; this is `spec.conversion.webhook` as it is stored.
+    Webhook(Arc<Value>),
+}
+
+/// One stored CRD. Made once per change of the CRD and shared.
+#[derive(Debug)]
+pub struct Crd {
+    /// `widgets.example.org`
+    pub name: Box<str>,
+    pub uid: Box<str>,
+    pub group: Box<str>,
+    /// The names under which it is served: those that were accepted, or what it asks for as long as none are.
+    pub names: Names,
+    /// `status.acceptedNames`: what it keeps from other CRDs of its group.
+    pub accepted: Names,
+    pub namespaced: bool,
+    /// In discovery's order: the preferred one first. Some may be neither served nor stored.
+    pub versions: Vec<Arc<Version>>,
+    pub conversion: Conversion,
+    /// What was decided about its names (condition `NamesAccepted`); none as long as nobody has.
+    pub names_accepted: Option<bool>,
+    /// Whether its resources are served (condition `Established`).
+    pub established: bool,
+    /// Whether it is being deleted: no object can be created any more.
+    pub terminating: bool,
+}
+
+/// What a condition of a stored CRD says; none if it does not have it.
+pub fn condition(object: &Value, condition_type: &str) -> Option<bool> {
+    let mut conditions = object.list(&["status", "conditions"]).iter();
+    let found = conditions.find(|one| one.text(&["type"]) == condition_type)?;
+    Some(found.text(&["status"]) == "True")
+}
+
+/// Whether a CRD has a condition of this type that is true.
+pub(crate) fn has_condition(object: &Value, condition_type: &str) -> bool {
+    condition(object, condition_type) == Some(true)
+}
+
+impl Crd {
+    /// Makes it of a stored CRD. What is malformed in it (older servers took everything) is left out.
+    pub fn new(object: &Value) -> Crd {
+        Crd::with_text(object, object.to_string().into())
+    }
+
+    /// The same, where the object's text is at hand: it is kept until schemas are needed.
+    pub fn with_text(object: &Value, text: Bytes) -> Crd {
+        let accepted = Names::new(object.field(&["status", "acceptedNames"]));
+        let names = match accepted.plural.is_empty() {
+            true => Names::requested(object),
+            false => accepted.clone(),
+        };
+        let group = object.text(&["spec", "group"]);
+        let conversion = object.field(&["spec", "conversion"]).map(Props);
+        let webhook = conversion.filter(|conversion| conversion.text("strategy") == "Webhook");
+        Crd {
+            name: object.name().into(),
+            uid: object.uid().into(),
+            group: group.into(),
+            versions: versions(object, text, group, &names.kind),
+            names,
+            accepted,
+            namespaced: object.text(&["spec", "scope"]) != "Cluster",
+            conversion: match webhook.and_then(|conversion| conversion.get("webhook")) {
+                Some(webhook) => Conversion::Webhook(Arc::new(webhook.clone())),
+                None => Conversion::None,
+            },
+            names_accepted: condition(object, "NamesAccepted"),
+            established: has_condition(object, "Established"),
+            terminating: has_condition(object, "Terminating") || object.is_being_deleted(),
+        }
+    }
+
+    pub fn version(&self, name: &str) -> Option<&Arc<Version>> {
+        self.versions.iter().find(|version| &*version.name == name)
+    }
+
+    /// The version in which objects are stored.
+    pub fn storage_version(&self) -> Option<&Arc<Version>> {
+        self.versions.iter().find(|version| version.storage)
+    }
+}
+
+fn versions(object: &Value, text: Bytes, group: &str, kind: &str) -> Vec<Arc<Version>> {
+    let schemas = Arc::new(Schemas::new(text));
+    let specs = object.list(&["spec", "versions"]);
+    let version = |(index, spec)| {
+        let schema = Schema::later(schemas.clone(), index);
+        Arc::new(version(Props(spec), schema, group, kind, specs))
+    };
+    let mut versions: Vec<Arc<Version>> = specs.iter().enumerate().map(version).collect();
+    versions.sort_by_cached_key(|version| std::cmp::Reverse(version_priority(&version.name)));
+    versions
+}
+
+fn version(spec: Props<'_>, schema: Schema, group: &str, kind: &str, all: &[Value]) -> Version {
+    let name = spec.text("name");
+    let subresources = spec.schema("subresources");
+    let scale = subresources.and_then(|all| all.schema("scale"));
+    let warning = || match spec.get("deprecationWarning").and_then(Value::as_str) {
+        Some(given) => given.to_owned(),
+        None => default_warning(group, name, kind, all),
+    };
+    Version {
+        name: name.into(),
+        api_version: group_version(group, name).into(),
+        kind: kind.into(),
+        served: spec.flag("served"),
+        storage: spec.flag("storage"),
+        deprecation_warning: spec.flag("deprecated").then(|| warning().into()),
+        schema,
+        has_status: subresources.is_some_and(|all| all.get("status").is_some()),
+        scale: scale.map(|scale| Scale {
+            spec_replicas_path: scale.text("specReplicasPath").into(),
+            status_replicas_path: scale.text("statusReplicasPath").into(),
+            label_selector_path: match scale.text("labelSelectorPath") {
+                "" => None,
+                path => Some(path.into()),
+            },
+        }),
+        columns: Columns::new(spec.list("additionalPrinterColumns")),
+        selectable_fields: spec
+            .list("selectableFields")
+            .iter()
+            .map(|field| selectable(Props(field).text("jsonPath")))
+            .collect(),
+    }
+}
+
+fn selectable(path: &str) -> SelectableField {
+    let label = path.strip_prefix('.').unwrap_or(path).to_owned();
+    SelectableField {
+        label: label.clone().into(),
+        paths: vec![label.into()],
+        absent: "".into(),
+    }
+}
+
+/// Names the best version to go to, if there is a better one.
+fn default_warning(group: &str, name: &str, kind: &str, all: &[Value]) -> String {
+    let mut warning = format!("{group}/{name} {kind} is deprecated");
+    let better = all
+        .iter()
+        .map(Props)
+        .filter(|other| other.flag("served") && !other.flag("deprecated"))
+        .map(|other| other.text("name"))
+        .filter(|other| version_priority(other) > version_priority(name))
+        .max_by_key(|other| version_priority(other));
+    if let Some(better) = better {
+        warning += &format!("; use {group}/{better} {kind}");
+    }
+    warning
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn versions_stand_in_the_order_of_discovery() {
+        let object = json!({
+            "metadata": {"name": "widgets.example.org", "uid": "u"},
+            "spec": {
+                "group": "example.org",
+                "scope": "Cluster",
+                "names": {"plural": "widgets", "kind": "Widget"},
+                "versions": [
+                    {"name": "v1alpha1", "served": true, "deprecated": true},
+                    {"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
+                     "selectableFields": [{"jsonPath": ".spec.a"}]},
+                    {"name": "v2beta1", "served": false, "deprecated": true, "deprecationWarning": "gone soon"},
+                ],
+            },
+        });
+        let crd = Crd::new(&object);
+        let names: Vec<&str> = crd.versions.iter().map(|v| &*v.name).collect();
+        assert_eq!(names, ["v1", "v2beta1", "v1alpha1"]);
+        assert_eq!(&*crd.names.plural, "widgets");
+        assert!(!crd.namespaced && !crd.established);
+        let warning = |name: &str| crd.version(name)?.deprecation_warning.clone();
+        assert_eq!(
+            warning("v1alpha1").as_deref(),
+            Some("example.org/v1alpha1 Widget is deprecated; use example.org/v1 Widget")
+        );
+        assert_eq!(warning("v2beta1").as_deref(), Some("gone soon"));
+        let stored = crd.storage_version().expect("v1");
+        assert_eq!(
+            (&*stored.api_version, stored.has_status),
+            ("example.org/v1", true)
+        );
+        assert_eq!(stored.selectable_fields[0].label, "spec.a");
+    }
+
+    #[test]
+    fn nothing_malformed_stops_it() {
+        for object in [
+            json!(null),
+            json!({"spec": {"versions": [null, 1, {"schema": "x"}]}}),
+        ] {
+            let crd = Crd::new(&object);
+            for version in &crd.versions {
+                version.schema.complete(&mut json!({})).expect("empty");
+            }
+        }
+    }
+}

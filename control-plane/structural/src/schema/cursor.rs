@@ -1,0 +1,149 @@
+//! What server-side apply asks of a location in an object: how its values merge.
+
+use std::sync::Arc;
+
+use api_machinery::ListType;
+use serde_json::Value;
+
+use super::compiled::{Additional, Child, Node, Types};
+
+/// A location in an object.
+#[derive(Debug, Clone, Copy)]
+pub struct Cursor<'s> {
+    kind: Kind<'s>,
+    /// Whether the schema keeps unknown fields here or somewhere above.
+    preserve: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Kind<'s> {
+    /// An object with metadata of its own: the whole one, or an embedded one.
+    Resource(&'s Node),
+    Node(&'s Node),
+    Untyped,
+    /// `apiVersion` or `kind` of a resource.
+    Text,
+    Metadata,
+}
+
+/// How values at a location merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Merge<'s> {
+    /// One value. The name in messages is `string`, `numeric`, `boolean` or empty for any.
+    Scalar(&'static str),
+    /// A list with its keys, which only [`ListType::Map`] has.
+    List(ListType, &'s [String]),
+    /// Fields or entries.
+    Map { atomic: bool },
+    /// The schema says nothing: maps merge by entry, lists are atomic.
+    Untyped,
+    /// The built-in type `ObjectMeta`.
+    Metadata,
+}
+
+impl<'s> Cursor<'s> {
+    pub(super) fn root(node: &'s Node) -> Cursor<'s> {
+        Cursor {
+            kind: Kind::Resource(node),
+            preserve: node.flags.preserve,
+        }
+    }
+
+    fn below(self, node: &'s Arc<Node>) -> Cursor<'s> {
+        Cursor {
+            kind: match node.flags.embedded {
+                true => Kind::Resource(node),
+                false => Kind::Node(node),
+            },
+            preserve: self.preserve || node.flags.preserve,
+        }
+    }
+
+    fn with(self, kind: Kind<'s>) -> Cursor<'s> {
+        Cursor { kind, ..self }
+    }
+
+    fn node(self) -> Option<&'s Node> {
+        match self.kind {
+            Kind::Resource(node) | Kind::Node(node) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// How values merge here.
+    pub fn merge(self) -> Merge<'s> {
+        let node = match self.kind {
+            Kind::Resource(node) => {
+                let atomic = node.flags.atomic_map;
+                return Merge::Map { atomic };
+            }
+            Kind::Node(node) => node,
+            Kind::Untyped => return Merge::Untyped,
+            Kind::Text => return Merge::Scalar("string"),
+            Kind::Metadata => return Merge::Metadata,
+        };
+        match node.types {
+            Types::STRING if node.format.is_none() => Merge::Scalar("string"),
+            Types::STRING => Merge::Scalar(""),
+            Types::INTEGER | Types::NUMBER => Merge::Scalar("numeric"),
+            Types::BOOLEAN => Merge::Scalar("boolean"),
+            Types::ARRAY => Merge::List(node.list_type.unwrap_or(ListType::Atomic), &node.keys),
+            Types::OBJECT => Merge::Map {
+                atomic: node.flags.atomic_map,
+            },
+            _ => Merge::Untyped,
+        }
+    }
+
+    /// Whether the schema names this field.
+    pub fn declares(self, name: &str) -> bool {
+        let resource = matches!(self.kind, Kind::Resource(_));
+        resource && matches!(name, "apiVersion" | "kind" | "metadata")
+            || self
+                .node()
+                .is_some_and(|node| node.property(name).is_some())
+    }
+
+    /// Whether entries of any name are allowed here.
+    pub fn is_open(self) -> bool {
+        let Some(node) = self.node() else {
+            return true;
+        };
+        match node.additional {
+            Additional::Schema(_) | Additional::Any => true,
+            Additional::Forbidden => false,
+            Additional::Unset => {
+                self.preserve
+                    || node.properties.is_empty() && !matches!(self.kind, Kind::Resource(_))
+            }
+        }
+    }
+
+    /// The field or entry of that name.
+    pub fn entry(self, name: &str) -> Cursor<'s> {
+        if let Kind::Resource(_) = self.kind {
+            match name {
+                "apiVersion" | "kind" => return self.with(Kind::Text),
+                "metadata" => return self.with(Kind::Metadata),
+                _ => {}
+            }
+        }
+        match self.node().map(|node| node.child(name)) {
+            Some(Child::Property(node) | Child::Entry(node)) => self.below(node),
+            _ => self.with(Kind::Untyped),
+        }
+    }
+
+    /// Any item of this list.
+    pub fn item(self) -> Cursor<'s> {
+        match self.node().and_then(|node| node.items.as_ref()) {
+            Some(node) => self.below(node),
+            None => self.with(Kind::Untyped),
+        }
+    }
+
+    /// The default value, which takes the place of an absent key of a list's item.
+    pub fn default(self) -> Option<&'s Value> {
+        self.node()?.default.as_deref()
+    }
+}

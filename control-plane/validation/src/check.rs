@@ -1,0 +1,34 @@
+//! How tests call a strategy: an object goes in as a client sends it, errors come out as text.
+
+use api_machinery::FieldErrors;
+use serde_json::Value;
+
+use super::RestStrategy;
+
+/// The errors about a new object.
+pub(super) fn created(strategy: &dyn RestStrategy, mut object: Value) -> Vec<String> {
+    strategy.default(&mut object);
+    strategy.prepare_create(&mut object);
+    let mut errors = FieldErrors::new();
+    strategy.validate_create(&object, &mut errors);
+    errors.iter().map(ToString::to_string).collect()
+}
+
+/// The errors about a change of an object that was created before.
+pub(super) fn updated(strategy: &dyn RestStrategy, mut object: Value, old: &Value) -> Vec<String> {
+    let mut old = old.clone();
+    strategy.default(&mut old);
+    strategy.prepare_create(&mut old);
+    strategy.default(&mut object);
+    strategy.prepare_update(&mut object, &old);
+    let mut errors = FieldErrors::new();
+    strategy.validate_update(&object, &old, &mut errors);
+    errors.iter().map(ToString::to_string).collect()
+}
+
+/// An object as it is stored when it is created.
+pub(super) fn stored(strategy: &dyn RestStrategy, mut object: Value) -> Value {
+    strategy.default(&mut object);
+    strategy.prepare_create(&mut object);
+    object
+}

@@ -1,0 +1,163 @@
+//! Checks that many kinds share, in upstream's words.
+//!
+//! Upstream: `pkg/apis/core/validation/validation.go`.
+
+use api_machinery::{
+    FieldError, FieldErrors, FieldPath, ObjectExt, label_value_errors, port_name_errors,
+    port_number_errors, qualified_name_errors,
+};
+use serde_json::{Map, Value};
+
+pub(super) type Errors = FieldErrors;
+
+/// One error for each message about a value.
+pub(super) fn invalid_each(
+    path: &FieldPath<'_>,
+    value: &str,
+    messages: Vec<String>,
+    errors: &mut Errors,
+) {
+    errors.extend(
+        messages
+            .into_iter()
+            .map(|message| FieldError::invalid(path, value, message)),
+    );
+}
+
+/// The number in a field must not be negative; an unset one is fine.
+pub(super) fn not_negative(object: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    if let Some(number) = object.number(&[field]).filter(|number| *number < 0) {
+        let detail = "must be greater than or equal to 0";
+        errors.push(FieldError::invalid(&path.child(field), number, detail));
+    }
+}
+
+/// A text must be one of a few; `known` in the order in which upstream names them.
+pub(super) fn supported(text: &str, known: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
+    if !known.contains(&text) {
+        errors.push(FieldError::not_supported(path, text, known));
+    }
+}
+
+/// The text in a field must be one of a few; `supported` in the order in which upstream names them.
+pub(super) fn one_of(
+    object: &Value,
+    field: &str,
+    supported: &[&str],
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    let path = path.child(field);
+    match object.text(&[field]) {
+        "" => errors.push(FieldError::required(&path, "")),
+        text => self::supported(text, supported, &path, errors),
+    }
+}
+
+/// As [`one_of`], but the field may be unset, and an empty text is as wrong as any other.
+pub(super) fn one_of_if_set(
+    object: &Value,
+    field: &str,
+    supported: &[&str],
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    if let Some(text) = object.field(&[field]).and_then(Value::as_str) {
+        self::supported(text, supported, &path.child(field), errors);
+    }
+}
+
+/// A field may not change. An empty list or map is an unset one.
+pub(super) fn immutable(object: &Value, old: &Value, path: &[&str], errors: &mut Errors) {
+    let filled = |value: &&Value| match value {
+        Value::Array(list) => !list.is_empty(),
+        Value::Object(map) => !map.is_empty(),
+        _ => true,
+    };
+    let value = object.field(path);
+    if value.filter(filled) != old.field(path).filter(filled) {
+        let name = path.join(".");
+        errors.push(FieldError::immutable(
+            &FieldPath::root(&name),
+            value.unwrap_or(&Value::Null),
+        ));
+    }
+}
+
+/// A text may not change; an unset one is empty.
+pub(super) fn immutable_text(object: &Value, old: &Value, path: &[&str], errors: &mut Errors) {
+    let text = object.text(path);
+    if text != old.text(path) {
+        let name = path.join(".");
+        errors.push(FieldError::immutable(&FieldPath::root(&name), text));
+    }
+}
+
+/// Labels, or what looks like labels, in a field.
+pub(super) fn labels(
+    labels: Option<&Map<String, Value>>,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    for (key, value) in labels.into_iter().flatten() {
+        invalid_each(path, key, qualified_name_errors(key), errors);
+        let value = value.as_str().unwrap_or_default();
+        invalid_each(path, value, label_value_errors(value), errors);
+    }
+}
+
+/// A `LabelSelector` object.
+pub(super) fn label_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    labels(
+        selector.map(&["matchLabels"]),
+        &path.child("matchLabels"),
+        errors,
+    );
+    let list = path.child("matchExpressions");
+    for (i, expression) in selector.list(&["matchExpressions"]).iter().enumerate() {
+        let path = list.index(i);
+        let values = expression.list(&["values"]);
+        match expression.text(&["operator"]) {
+            "In" | "NotIn" if values.is_empty() => {
+                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                errors.push(FieldError::required(&path.child("values"), detail));
+            }
+            "Exists" | "DoesNotExist" if !values.is_empty() => {
+                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+                errors.push(FieldError::forbidden(&path.child("values"), detail));
+            }
+            "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
+            other => {
+                errors.push(FieldError::invalid(
+                    &path.child("operator"),
+                    other,
+                    "not a valid selector operator",
+                ));
+            }
+        }
+        let key = expression.text(&["key"]);
+        invalid_each(&path.child("key"), key, qualified_name_errors(key), errors);
+        let values_path = path.child("values");
+        for (j, value) in values.iter().filter_map(Value::as_str).enumerate() {
+            invalid_each(
+                &values_path.index(j),
+                value,
+                label_value_errors(value),
+                errors,
+            );
+        }
+    }
+}
+
+/// A port by number or by name.
+pub(super) fn port(object: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    let path = path.child(field);
+    match object.field(&[field]) {
+        Some(Value::String(name)) => invalid_each(&path, name, port_name_errors(name), errors),
+        other => {
+            let number = other.and_then(Value::as_i64).unwrap_or_default();
+            let messages = port_number_errors(number).into_iter();
+            errors.extend(messages.map(|message| FieldError::invalid(&path, number, message)));
+        }
+    }
+}

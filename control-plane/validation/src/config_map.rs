@@ -1,0 +1,89 @@
+//! ConfigMaps.
+//!
+//! Upstream: `pkg/registry/core/configmap`.
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, config_map_key_errors};
+use serde_json::Value;
+
+use super::RestStrategy;
+use super::checks::{Errors, invalid_each};
+
+/// Bytes that all values of a ConfigMap or Secret may have together.
+pub(super) const MAX_SIZE: usize = 1024 * 1024;
+
+pub(super) struct ConfigMap;
+
+impl RestStrategy for ConfigMap {
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        let binary = object.map(&["binaryData"]);
+        let mut size = 0;
+        let path = FieldPath::root("data");
+        for (key, value) in object.map(&["data"]).into_iter().flatten() {
+            invalid_each(&path.key(key), key, config_map_key_errors(key), errors);
+            if binary.is_some_and(|binary| binary.contains_key(key)) {
+                let detail = "duplicate of key present in binaryData";
+                errors.push(FieldError::invalid(&path.key(key), key.as_str(), detail));
+            }
+            size += value.as_str().map_or(0, str::len);
+        }
+        let path = FieldPath::root("binaryData");
+        for (key, value) in binary.into_iter().flatten() {
+            invalid_each(&path.key(key), key, config_map_key_errors(key), errors);
+            size += decoded_length(value);
+        }
+        if size > MAX_SIZE {
+            errors.push(FieldError::too_long(&FieldPath::root(""), MAX_SIZE));
+        }
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        frozen(object, old, &["data", "binaryData"], errors);
+        self.validate_create(object, errors);
+    }
+}
+
+/// What may not change once the object says so itself.
+pub(super) fn frozen(object: &Value, old: &Value, fields: &[&str], errors: &mut Errors) {
+    if !old.flag(&["immutable"]) {
+        return;
+    }
+    let detail = "field is immutable when `immutable` is set";
+    if !object.flag(&["immutable"]) {
+        errors.push(FieldError::forbidden(&FieldPath::root("immutable"), detail));
+    }
+    for field in fields {
+        if object.field(&[field]) != old.field(&[field]) {
+            errors.push(FieldError::forbidden(&FieldPath::root(field), detail));
+        }
+    }
+}
+
+/// Bytes behind a base64 text.
+pub(super) fn decoded_length(value: &Value) -> usize {
+    let text = value.as_str().unwrap_or_default();
+    let padding = text.bytes().rev().take_while(|byte| *byte == b'=').count();
+    (text.len() / 4 * 3).saturating_sub(padding)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::check::{created, updated};
+
+    #[test]
+    fn frozen_maps_do_not_change() {
+        let old = json!({"metadata": {}, "immutable": true, "data": {"a": "1"}});
+        let new = json!({"metadata": {}, "immutable": true, "data": {"a": "2"}});
+        assert_eq!(
+            updated(&ConfigMap, new, &old),
+            ["data: Forbidden: field is immutable when `immutable` is set"]
+        );
+        let errors = created(&ConfigMap, json!({"metadata": {}, "data": {"a/b": ""}}));
+        assert!(
+            errors[0].starts_with("data[a/b]: Invalid value: \"a/b\": a valid config key must"),
+            "{errors:?}"
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! DeviceClasses: a selection of devices with a name, and configuration for it.
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, qualified_name_errors};
+use serde_json::Value;
+
+use super::configuration::{CONFIGURATIONS_LIMIT, configuration};
+use super::each;
+use super::selectors::selectors;
+use crate::RestStrategy;
+use crate::checks::Errors;
+
+pub(crate) struct DeviceClass;
+
+impl RestStrategy for DeviceClass {
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        class_spec(object, true, errors);
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        // To compile an expression takes time, and those that stay were right once.
+        const SELECTORS: [&str; 2] = ["spec", "selectors"];
+        let changed = object.list(&SELECTORS) != old.list(&SELECTORS);
+        class_spec(object, changed, errors);
+    }
+}
+
+fn class_spec(object: &Value, with_selectors: bool, errors: &mut Errors) {
+    let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
+    let path = FieldPath::root("spec");
+    if with_selectors {
+        selectors(spec, &path, errors);
+    }
+    let configurations = spec.list(&["config"]);
+    each(
+        configurations,
+        CONFIGURATIONS_LIMIT,
+        &path.child("config"),
+        errors,
+        configuration,
+    );
+    let name = spec
+        .field(&["extendedResourceName"])
+        .and_then(Value::as_str);
+    if let Some(name) = name.filter(|name| !is_extended_resource(name)) {
+        let path = path.child("extendedResourceName");
+        let detail = "must be a valid extended resource name";
+        errors.push(FieldError::invalid(&path, name, detail));
+    }
+}
+
+/// Whether a resource is of others than Kubernetes, and can be distinguished from what quotas are named by.
+fn is_extended_resource(name: &str) -> bool {
+    const QUOTA: &str = "requests.";
+    name.contains('/')
+        && !name.contains("kubernetes.io/")
+        && !name.starts_with(QUOTA)
+        && qualified_name_errors(&format!("{QUOTA}{name}")).is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::check::{created, updated};
+
+    #[test]
+    fn classes_are_checked() {
+        let class = |spec: Value| json!({"spec": spec});
+        for (spec, expected) in [
+            (json!({}), vec![]),
+            (json!({"extendedResourceName": "example.com/gpu"}), vec![]),
+            (
+                json!({"extendedResourceName": "cpu"}),
+                vec![
+                    "spec.extendedResourceName: Invalid value: \"cpu\": must be a valid extended resource name",
+                ],
+            ),
+            (
+                json!({"selectors": [{}], "config": [{"opaque": {"driver": "d", "parameters": 5}}]}),
+                vec![
+                    "spec.selectors[0].cel: Required value",
+                    "spec.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object",
+                ],
+            ),
+        ] {
+            assert_eq!(created(&DeviceClass, class(spec)), expected);
+        }
+        let wrong = class(json!({"selectors": [{"cel": {"expression": "1 +"}}]}));
+        assert_eq!(created(&DeviceClass, wrong.clone()).len(), 1);
+        assert_eq!(updated(&DeviceClass, wrong.clone(), &wrong), [""; 0]);
+    }
+}

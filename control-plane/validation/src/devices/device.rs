@@ -1,0 +1,175 @@
+//! One device in a slice.
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use serde_json::Value;
+
+use super::attributes::{LISTS, attribute};
+use super::capacity::capacity;
+use super::names::{ATTRIBUTE_BYTES, attribute as attribute_name, shortened};
+use super::status::binding_conditions;
+use super::taints::taint;
+use super::{by, each, each_once, flag};
+use crate::checks::Errors;
+use crate::names;
+use crate::node_selectors::node_selector;
+use crate::values::{each as each_mut, get_mut};
+
+/// Attributes and capacities together.
+const PROPERTIES_LIMIT: usize = 32;
+const ATTRIBUTE_VALUES_LIMIT: usize = 48;
+const TAINTS_LIMIT: usize = 16;
+const CONSUMED_SETS_LIMIT: usize = 2;
+const COUNTERS_LIMIT: usize = 32;
+const MAPPINGS: &str = "nodeAllocatableResourceMappings";
+
+/// Drops what belongs to features that are off, unless the old slice has it.
+pub(super) fn drop_unused_features(object: &mut Value, old: &Value) {
+    let devices = || old.list(&["spec", "devices"]).iter();
+    let has_list = |attribute: &Value| LISTS.iter().any(|list| attribute.field(&[list]).is_some());
+    let attributes = devices().filter_map(|device| device.map(&["attributes"]));
+    let with_lists = attributes.flat_map(|map| map.values()).any(has_list);
+    let with_mappings = devices().any(|device| device.field(&[MAPPINGS]).is_some());
+    let Some(spec) = get_mut(object, &["spec"]) else {
+        return;
+    };
+    for device in each_mut(spec, "devices") {
+        if !with_mappings {
+            device.remove_field(&[MAPPINGS]);
+        }
+        let attributes = get_mut(device, &["attributes"]).and_then(Value::as_object_mut);
+        for (_, attribute) in attributes.filter(|_| !with_lists).into_iter().flatten() {
+            for list in LISTS {
+                attribute.remove_field(&[list]);
+            }
+        }
+    }
+}
+
+/// `own_nodes`: each device of the slice says from which nodes it can be used.
+pub(super) fn device(
+    device: &Value,
+    old: Option<&Value>,
+    own_nodes: bool,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    names::label(device.text(&["name"]), &path.child("name"), errors);
+    properties(device, path, errors);
+    let taints = device.list(&["taints"]);
+    if old.is_none_or(|old| old.list(&["taints"]) != taints) {
+        each(taints, TAINTS_LIMIT, &path.child("taints"), errors, taint);
+    }
+    each_once(
+        device.list(&["consumesCounters"]),
+        CONSUMED_SETS_LIMIT,
+        by("counterSet"),
+        &path.child("consumesCounters"),
+        errors,
+        |set, path, errors| counters(set, "counterSet", path, errors),
+    );
+    if own_nodes {
+        nodes(device, path, errors);
+    } else if ["nodeName", "nodeSelector", "allNodes"]
+        .iter()
+        .any(|field| device.field(&[field]).is_some())
+    {
+        let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true \
+                      in the ResourceSlice spec";
+        errors.push(FieldError::invalid(path, Value::Null, detail));
+    }
+    binding_conditions(device, path, errors);
+}
+
+/// Attributes and capacities.
+fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let map = |field: &str| device.map(&[field]).into_iter().flatten();
+    let count = map("attributes").chain(map("capacity")).count();
+    if count > PROPERTIES_LIMIT {
+        let detail = format!(
+            "the total number of attributes and capacities must not exceed {PROPERTIES_LIMIT}"
+        );
+        errors.push(FieldError::invalid(path, count, detail));
+    }
+    let values = map("attributes").map(|(_, attribute)| {
+        let lists = LISTS.iter().map(|list| attribute.list(&[list]).len());
+        lists.sum::<usize>().max(1)
+    });
+    let count: usize = values.sum();
+    if count > ATTRIBUTE_VALUES_LIMIT {
+        let detail = format!(
+            "the total number of attribute values must not exceed {ATTRIBUTE_VALUES_LIMIT}"
+        );
+        errors.push(FieldError::invalid(path, count, detail));
+    }
+    let is_shared = device.flag(&["allowMultipleAllocations"]);
+    for field in ["attributes", "capacity"] {
+        let path = path.child(field);
+        for (name, value) in map(field) {
+            attribute_name(name, &path, errors);
+            let shown = shortened(name, ATTRIBUTE_BYTES);
+            match field {
+                "attributes" => attribute(value, &path.key(&shown), errors),
+                _ => capacity(value, is_shared, &path.key(&shown), errors),
+            }
+        }
+    }
+}
+
+/// A set of counters, and the field with its name.
+pub(super) fn counters(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    match set.text(&[name]) {
+        "" => errors.push(FieldError::required(&path.child(name), "")),
+        text => names::label(text, &path.child(name), errors),
+    }
+    let path = path.child("counters");
+    let counters = set.map(&["counters"]);
+    match counters.map_or(0, serde_json::Map::len) {
+        0 => errors.push(FieldError::required(&path, "")),
+        count if count > COUNTERS_LIMIT => {
+            errors.push(FieldError::too_many(&path, count, COUNTERS_LIMIT));
+        }
+        _ => {
+            for (counter, _) in counters.into_iter().flatten() {
+                names::label(counter, &path, errors);
+            }
+        }
+    }
+}
+
+fn nodes(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
+                          `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+    let mut reported = Vec::new();
+    match device.field(&["nodeName"]).and_then(Value::as_str) {
+        None => {}
+        Some("") => {
+            let path = path.child("nodeName");
+            errors.push(FieldError::invalid(&path, "", "must not be empty"));
+        }
+        Some(name) => {
+            reported.push("`nodeName`");
+            names::subdomain(name, &path.child("nodeName"), errors);
+        }
+    }
+    if let Some(selector) = device.field(&["nodeSelector"]) {
+        reported.push("`nodeSelector`");
+        node_selector(selector, false, &path.child("nodeSelector"), errors);
+    }
+    match flag(device, "allNodes") {
+        None => {}
+        Some(true) => reported.push("`allNodes`"),
+        Some(false) => {
+            let path = path.child("allNodes");
+            let detail = "must be either unset or set to true";
+            errors.push(FieldError::invalid(&path, false, detail));
+        }
+    }
+    match reported.len() {
+        0 => errors.push(FieldError::required(path, ONE_OF)),
+        1 => {}
+        _ => {
+            let reported = format!("{{{}}}", reported.join(", "));
+            errors.push(FieldError::invalid(path, reported, ONE_OF));
+        }
+    }
+}

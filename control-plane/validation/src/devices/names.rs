@@ -1,0 +1,117 @@
+//! Names of pools, attributes and capacities.
+
+use api_machinery::{FieldError, FieldPath};
+
+use crate::checks::Errors;
+use crate::names;
+
+const POOL_BYTES: usize = 253;
+const IDENTIFIER_BYTES: usize = 32;
+/// Longest name of an attribute with its domain.
+pub(super) const ATTRIBUTE_BYTES: usize = 63 + 1 + IDENTIFIER_BYTES;
+
+/// The name of a pool: DNS subdomains with slashes between them.
+pub(super) fn pool(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    if name.is_empty() {
+        errors.push(FieldError::required(path, ""));
+        return;
+    }
+    if name.len() > POOL_BYTES {
+        errors.push(FieldError::too_long(path, POOL_BYTES));
+    }
+    for part in name.split('/') {
+        names::subdomain(part, path, errors);
+    }
+}
+
+/// The name of an attribute or a capacity: an identifier, with the domain of who defines it or without.
+pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    let parts: Vec<&str> = name.split('/').collect();
+    match parts[..] {
+        [name] => identifier(name, path, errors),
+        [domain, name] => {
+            match domain {
+                "" => errors.push(FieldError::invalid(
+                    path,
+                    "",
+                    "the domain must not be empty",
+                )),
+                domain => names::driver(domain, path, errors),
+            }
+            match name {
+                "" => errors.push(FieldError::invalid(path, "", "the name must not be empty")),
+                name => identifier(name, path, errors),
+            }
+        }
+        // Upstream lets these through.
+        _ => {}
+    }
+}
+
+/// As [`attribute`], where the domain must be given.
+pub(super) fn full_attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    attribute(name, path, errors);
+    if !name.contains('/') {
+        let detail = "a fully qualified name must be a domain and a name separated by a slash";
+        errors.push(FieldError::invalid(path, name, detail));
+    }
+}
+
+fn identifier(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    if name.len() > IDENTIFIER_BYTES {
+        errors.push(FieldError::too_long(path, IDENTIFIER_BYTES));
+    }
+    let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if !starts_well || !name.bytes().all(is_inner) {
+        let detail = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
+                      alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for \
+                      validation is '[A-Za-z_][A-Za-z0-9_]*')";
+        errors.push(FieldError::invalid(path, name, detail));
+    }
+}
+
+/// The key of a map as a path shows it: a long one without its middle.
+pub(super) fn shortened(key: &str, most: usize) -> String {
+    if key.len() <= most {
+        return key.to_owned();
+    }
+    let left = most - 3;
+    let cut = |mut at: usize| {
+        while !key.is_char_boundary(at) {
+            at -= 1;
+        }
+        at
+    };
+    let (head, tail) = (cut(left.div_ceil(2)), cut(key.len() - left / 2));
+    format!("{}...{}", &key[..head], &key[tail..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_have_their_forms() {
+        type Check = fn(&str, &FieldPath<'_>, &mut Errors);
+        for (check, name, count) in [
+            (pool as Check, "node-1/gpus", 0),
+            (pool, "node-1//gpus", 1),
+            (attribute, "model", 0),
+            (attribute, "gpu.example.com/model", 0),
+            (attribute, "gpu.example.com/", 1),
+            (attribute, "/model", 1),
+            (attribute, "4k", 1),
+            (full_attribute, "model", 1),
+            (full_attribute, "a/b/c", 0),
+        ] {
+            let mut errors = Errors::new();
+            check(name, &FieldPath::root("x"), &mut errors);
+            assert_eq!(errors.len(), count, "{name}");
+        }
+        assert_eq!(
+            shortened("abcdefghijklmnopqrstuvwxyz", 16),
+            "abcdefg...uvwxyz"
+        );
+    }
+}

@@ -1,0 +1,268 @@
+//! ResourceSlices: the devices that a driver offers, on a node or to several.
+
+use api_machinery::{
+    FieldError, FieldPath, ObjectExt, Timestamp, as_internal, format_time, go_quote,
+};
+use serde_json::{Value, json};
+
+use super::device::{counters, device, drop_unused_features};
+use super::{by, each_once, flag};
+use crate::RestStrategy;
+use crate::checks::Errors;
+use crate::names;
+use crate::node_selectors::node_selector;
+use crate::values::{each, fill, get_mut};
+
+const DEVICES_LIMIT: usize = 128;
+/// Where any device has taints or counters.
+const ADVANCED_DEVICES_LIMIT: usize = 64;
+const COUNTER_SETS_LIMIT: usize = 8;
+
+pub(crate) struct ResourceSlice;
+
+impl RestStrategy for ResourceSlice {
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = get_mut(object, &["spec"]) else {
+            return;
+        };
+        let taints = each(spec, "devices").flat_map(|device| each(device, "taints"));
+        for taint in taints {
+            fill(taint, "timeAdded", format_time(Timestamp::now()));
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        drop_unused_features(object, &Value::Null);
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        drop_unused_features(object, old);
+    }
+
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        slice(object, None, errors);
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        slice(object, Some(old), errors);
+    }
+
+    fn warnings(&self, object: &Value, _: Option<&Value>) -> Vec<String> {
+        let driver = object.text(&["spec", "driver"]);
+        match driver.contains(char::is_uppercase) {
+            false => Vec::new(),
+            true => vec![format!(
+                "spec.driver: driver names should be lowercase; {} contains uppercase characters",
+                go_quote(driver)
+            )],
+        }
+    }
+}
+
+fn slice(object: &Value, old: Option<&Value>, errors: &mut Errors) {
+    let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
+    let path = FieldPath::root("spec");
+    names::driver(spec.text(&["driver"]), &path.child("driver"), errors);
+    pool(spec, &path.child("pool"), errors);
+    if let Some(old) = old {
+        for field in [&["pool", "name"][..], &["driver"], &["nodeName"]] {
+            immutable_field(spec, &old["spec"], field, &path, errors);
+        }
+    }
+    nodes(spec, &path, errors);
+    let devices = spec.list(&["devices"]);
+    let sets = spec.list(&["sharedCounters"]);
+    if !devices.is_empty() && !sets.is_empty() {
+        let detail = "only one of `sharedCounters` or `devices` is allowed";
+        errors.push(FieldError::invalid(&path, "", detail));
+    }
+    let is_advanced = devices.iter().any(|device| {
+        let lists = ["taints", "consumesCounters"];
+        lists.iter().any(|field| !device.list(&[field]).is_empty())
+    });
+    let most = if is_advanced {
+        ADVANCED_DEVICES_LIMIT
+    } else {
+        DEVICES_LIMIT
+    };
+    let own_nodes = spec.flag(&["perDeviceNodeSelection"]);
+    let before = old.map_or(&[][..], |old| old.list(&["spec", "devices"]));
+    let check = |device: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
+        let old = before.iter().find(|old| old["name"] == device["name"]);
+        self::device(device, old, own_nodes, path, errors);
+    };
+    each_once(
+        devices,
+        most,
+        by("name"),
+        &path.child("devices"),
+        errors,
+        check,
+    );
+    let path = path.child("sharedCounters");
+    each_once(
+        sets,
+        COUNTER_SETS_LIMIT,
+        by("name"),
+        &path,
+        errors,
+        |set, path, errors| {
+            counters(set, "name", path, errors);
+        },
+    );
+}
+
+fn immutable_field(
+    spec: &Value,
+    old: &Value,
+    field: &[&str],
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    let value = spec.field(field);
+    if value != old.field(field) {
+        let empty = if field == ["nodeName"] {
+            Value::Null
+        } else {
+            json!("")
+        };
+        let name = field.join(".");
+        errors.push(FieldError::immutable(
+            &path.child(&name),
+            value.unwrap_or(&empty),
+        ));
+    }
+}
+
+fn pool(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    super::names::pool(spec.text(&["pool", "name"]), &path.child("name"), errors);
+    let number = |field: &str| spec.number(&["pool", field]).unwrap_or_default();
+    for (field, least, detail) in [
+        ("resourceSliceCount", 1, "must be greater than zero"),
+        ("generation", 0, "must be greater than or equal to zero"),
+    ] {
+        if number(field) < least {
+            errors.push(FieldError::invalid(
+                &path.child(field),
+                number(field),
+                detail,
+            ));
+        }
+    }
+}
+
+/// From where the devices can be used: exactly one field sets it.
+fn nodes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+    let mut reported = Vec::new();
+    match spec.field(&["nodeName"]).and_then(Value::as_str) {
+        None => {}
+        Some("") => {
+            let detail = "must be either unset or set to a non-empty string";
+            errors.push(FieldError::invalid(&path.child("nodeName"), "", detail));
+        }
+        Some(name) => {
+            reported.push("`nodeName`");
+            names::subdomain(name, &path.child("nodeName"), errors);
+        }
+    }
+    if let Some(selector) = spec.field(&["nodeSelector"]) {
+        reported.push("`nodeSelector`");
+        let path = path.child("nodeSelector");
+        node_selector(selector, false, &path, errors);
+        let terms = selector.list(&["nodeSelectorTerms"]);
+        if terms.len() != 1 {
+            let path = path.child("nodeSelectorTerms");
+            let detail = "must have exactly one node selector term";
+            let shown = as_internal(
+                "[]core.NodeSelectorTerm",
+                selector.field(&["nodeSelectorTerms"]),
+            );
+            errors.push(FieldError::invalid(&path, shown, detail));
+        }
+    }
+    for (field, shown) in [
+        ("allNodes", "`allNodes`"),
+        ("perDeviceNodeSelection", "`perDeviceNodeSelection`"),
+    ] {
+        match flag(spec, field) {
+            None => {}
+            Some(true) => reported.push(shown),
+            Some(false) => {
+                let detail = "must be either unset or set to true";
+                errors.push(FieldError::invalid(&path.child(field), false, detail));
+            }
+        }
+    }
+    match reported.len() {
+        0 => errors.push(FieldError::required(path, ONE_OF)),
+        1 => {}
+        _ => {
+            let detail = format!("{ONE_OF}, but multiple fields are set");
+            let reported = format!("{{{}}}", reported.join(", "));
+            errors.push(FieldError::invalid(path, reported, detail));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::{created, stored, updated};
+
+    fn slice(change: Value) -> Value {
+        let mut slice = json!({"spec": {"driver": "d", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1},
+            "devices": [{"name": "gpu"}]}});
+        json_patch::merge(&mut slice["spec"], &change);
+        slice
+    }
+
+    #[test]
+    fn slices_are_checked() {
+        const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+        for (change, expected) in [
+            (json!({}), vec![]),
+            (
+                json!({"allNodes": true}),
+                vec![format!(
+                    "spec: Invalid value: \"{{`nodeName`, `allNodes`}}\": {ONE_OF}, but multiple fields are set"
+                )],
+            ),
+            (json!({"nodeName": null}), vec![format!("spec: Required value: {ONE_OF}")]),
+            (
+                json!({"devices": [{"name": "a"}, {"name": "a"}]}),
+                vec!["spec.devices[1]: Duplicate value: \"a\"".to_owned()],
+            ),
+            (
+                json!({"devices": [{"name": "a", "allNodes": true}]}),
+                vec!["spec.devices[0]: Invalid value: null: `nodeName`, `nodeSelector` and `allNodes` can only be set if \
+                      `perDeviceNodeSelection` is set to true in the ResourceSlice spec".to_owned()],
+            ),
+            (
+                json!({"devices": null, "sharedCounters": [{"name": "memory"}]}),
+                vec!["spec.sharedCounters[0].counters: Required value".to_owned()],
+            ),
+        ] {
+            assert_eq!(created(&ResourceSlice, slice(change)), expected);
+        }
+        assert_eq!(
+            updated(
+                &ResourceSlice,
+                slice(json!({"nodeName": "m"})),
+                &slice(json!({}))
+            ),
+            ["spec.nodeName: Invalid value: \"m\": field is immutable"]
+        );
+    }
+
+    #[test]
+    fn features_that_are_off_leave_nothing() {
+        let device = json!({"name": "a", "attributes": {"x": {"ints": [1]}, "y": {"int": 1}}, "nodeAllocatableResourceMappings": {},
+            "taints": [{"key": "k", "effect": "None"}]});
+        let slice = stored(&ResourceSlice, slice(json!({"devices": [device]})));
+        let device = &slice["spec"]["devices"][0];
+        assert_eq!(device["attributes"], json!({"x": {}, "y": {"int": 1}}));
+        assert_eq!(device.get("nodeAllocatableResourceMappings"), None);
+        assert!(device["taints"][0]["timeAdded"].is_string());
+    }
+}

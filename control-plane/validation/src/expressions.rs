@@ -1,0 +1,235 @@
+//! Expressions that admission evaluates: in policies, and as match conditions of policies and webhooks.
+//!
+//! Validation compiles them to find errors, admission to run them: both do it here.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel`.
+
+use std::ops::BitOr;
+use std::sync::Arc;
+
+use cel::{AdmissionVariables, Checked, Environment, Program, Type};
+
+/// What an expression must evaluate to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReturnType {
+    Anything,
+    Bool,
+    Text,
+    TextOrNull,
+    /// A list of `JSONPatch{…}`.
+    Patches,
+    /// `Object{…}`.
+    Configuration,
+}
+
+/// Why an expression cannot be used, in upstream's words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CompileError {
+    /// It is wrong.
+    Invalid(String),
+    /// A part of it that is always the same cannot be evaluated.
+    Internal(String),
+}
+
+impl CompileError {
+    pub fn text(&self) -> &str {
+        match self {
+            CompileError::Invalid(text) | CompileError::Internal(text) => text,
+        }
+    }
+}
+
+/// Which variables expressions read, of those that take work to fill in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UsedVariables {
+    pub request: bool,
+    pub namespace: bool,
+    pub authorizer: bool,
+}
+
+impl UsedVariables {
+    fn of(checked: &Checked<'_>) -> Self {
+        Self {
+            request: checked.reads("request"),
+            namespace: checked.reads("namespaceObject"),
+            authorizer: checked.reads("authorizer") || checked.reads("authorizer.requestResource"),
+        }
+    }
+}
+
+impl BitOr for UsedVariables {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self {
+            request: self.request || other.request,
+            namespace: self.namespace || other.namespace,
+            authorizer: self.authorizer || other.authorizer,
+        }
+    }
+}
+
+/// An expression that is ready to run.
+#[derive(Debug)]
+pub struct CompiledExpression {
+    pub program: Program,
+    pub reads: UsedVariables,
+    kind: Type<'static>,
+}
+
+/// Compiles the expressions of one object, which may name variables for those that follow.
+#[derive(Clone, Debug, Default)]
+pub struct ExpressionCompiler {
+    /// Whether there are `params`.
+    pub params: bool,
+    /// Whether there is `authorizer`.
+    pub authorizer: bool,
+    /// The fields of `variables`; none where there is no such thing.
+    pub variables: Option<Vec<(Arc<str>, Type<'static>)>>,
+}
+
+impl ExpressionCompiler {
+    /// For the match conditions of a webhook.
+    pub fn of_webhook() -> Self {
+        Self {
+            authorizer: true,
+            ..Self::default()
+        }
+    }
+
+    /// # Errors
+    /// What is wrong with the expression.
+    pub fn compile(
+        &self,
+        text: &str,
+        expected: ReturnType,
+    ) -> Result<CompiledExpression, CompileError> {
+        let mut environment = Environment::admission(AdmissionVariables {
+            params: self.params,
+            authorizer: self.authorizer,
+        });
+        if let Some(variables) = &self.variables {
+            environment = environment.composed(variables);
+        }
+        if matches!(expected, ReturnType::Patches | ReturnType::Configuration) {
+            environment = environment.with_patches();
+        }
+        let checked = environment.check(text);
+        let checked = checked
+            .map_err(|issues| CompileError::Invalid(format!("compilation failed: {issues}")))?;
+        let output = checked.output();
+        if let Some(name) = unwanted(expected, output) {
+            let why = format!("must evaluate to {name} but got {output}");
+            return Err(CompileError::Invalid(why));
+        }
+        let program = checked.program().map_err(|error| {
+            CompileError::Internal(format!("program instantiation failed: {error}"))
+        })?;
+        Ok(CompiledExpression {
+            program,
+            reads: UsedVariables::of(&checked),
+            kind: output.named_elsewhere(),
+        })
+    }
+
+    /// Compiles an expression that the next ones know as `variables.NAME`, even if it is wrong.
+    ///
+    /// # Errors
+    /// What is wrong with the expression.
+    pub fn compile_variable(
+        &mut self,
+        name: &str,
+        text: &str,
+    ) -> Result<CompiledExpression, CompileError> {
+        let compiled = self.compile(text, ReturnType::Anything);
+        let kind = match &compiled {
+            Ok(compiled) => compiled.kind.clone(),
+            Err(_) => Type::Dyn,
+        };
+        let variables = self.variables.get_or_insert_default();
+        variables.retain(|(known, _)| **known != *name);
+        variables.push((name.into(), kind));
+        compiled
+    }
+}
+
+/// The name of the type that is wanted, where the expression has another one.
+fn unwanted(expected: ReturnType, output: &Type<'_>) -> Option<&'static str> {
+    let (fits, name) = match expected {
+        ReturnType::Anything => (true, ""),
+        ReturnType::Bool => (output.is(&Type::Bool), "bool"),
+        ReturnType::Text => (output.is(&Type::String), "string"),
+        ReturnType::TextOrNull => {
+            let fits = output.is(&Type::String) || output.is(&Type::Null);
+            (fits, "one of [string null_type]")
+        }
+        ReturnType::Patches => {
+            let patches = Type::list(Type::json_patch());
+            (output.is(&patches), "list(JSONPatch)")
+        }
+        ReturnType::Configuration => (output.is(&Type::applied("Object")), "Object"),
+    };
+    (!fits).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(text: &str, expected: ReturnType, expect: &str) {
+        let mut expressions = ExpressionCompiler::default();
+        let _ = expressions.compile_variable("count", "1 + 1");
+        let rejection = expressions.compile(text, expected).err();
+        assert_eq!(
+            rejection.as_ref().map_or("", CompileError::text),
+            expect,
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn expressions_have_the_expected_type() {
+        check("variables.count > 1", ReturnType::Bool, "");
+        check(
+            "variables.count",
+            ReturnType::Bool,
+            "must evaluate to bool but got int",
+        );
+        check("null", ReturnType::TextOrNull, "");
+        check(
+            "1",
+            ReturnType::TextOrNull,
+            "must evaluate to one of [string null_type] but got int",
+        );
+        check("[JSONPatch{op: 'test'}]", ReturnType::Patches, "");
+        check(
+            "['x']",
+            ReturnType::Patches,
+            "must evaluate to list(JSONPatch) but got list(string)",
+        );
+        check(
+            "Object{spec: Object.spec{a: 1}}",
+            ReturnType::Configuration,
+            "",
+        );
+        check(
+            "int('x') > 0",
+            ReturnType::Bool,
+            "program instantiation failed: type conversion error from 'string' to 'int'",
+        );
+    }
+
+    #[test]
+    fn what_an_expression_reads_is_known() {
+        let reads = |text: &str| {
+            let compiled = ExpressionCompiler::of_webhook().compile(text, ReturnType::Bool);
+            compiled.expect("compiles").reads
+        };
+        assert_eq!(reads("object.x == 'request'"), UsedVariables::default());
+        assert!(reads("request.name == ''").request);
+        assert!(reads("namespaceObject.metadata.name == 'a'").namespace);
+        assert!(reads("authorizer.requestResource.check('get').allowed()").authorizer);
+        assert!(reads("authorizer.path('/').check('get').allowed()").authorizer);
+    }
+}

@@ -1,0 +1,269 @@
+//! Jobs: defaults, the selector that is made for them, and what may change. Parts with rules of their own are below.
+//!
+//! Upstream: `pkg/registry/batch/job`.
+
+mod failure_policy;
+mod indexes;
+mod spec;
+mod status;
+mod success_policy;
+mod template_update;
+
+use api_machinery::{
+    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, as_internal, dns_label_errors,
+    label_value_errors,
+};
+use serde_json::{Map, Value};
+
+use super::checks::{Errors, label_selector};
+use super::immutable::immutable_field;
+use super::values::{each, fill, fill_text, get_mut};
+use super::workload_checks as workload;
+use super::{RestStrategy, pod_defaults, pod_warnings};
+
+pub(super) use spec::check as check_spec;
+
+const LEGACY_UID: &str = "controller-uid";
+const LEGACY_NAME: &str = "job-name";
+const UID: &str = "batch.kubernetes.io/controller-uid";
+const NAME: &str = "batch.kubernetes.io/job-name";
+const TEMPLATE_LABELS: [&str; 4] = ["spec", "template", "metadata", "labels"];
+/// Above these numbers the indexes of an indexed job may not fit into its status.
+const MANY_COMPLETIONS: i64 = 100_000;
+const HIGH_PARALLELISM: i64 = 10_000;
+
+pub(super) struct Job;
+
+impl RestStrategy for Job {
+    fn default(&self, job: &mut Value) {
+        if let Some(spec) = get_mut(job, &["spec"]) {
+            spec_defaults(spec);
+            template_defaults(spec);
+        }
+    }
+
+    fn prepare_create(&self, job: &mut Value) {
+        job.set(&["status"], Map::new());
+        workload::prepare_template(job, None);
+        let labelled = job
+            .map(&TEMPLATE_LABELS)
+            .is_some_and(|labels| !labels.is_empty());
+        if !job.flag(&["spec", "manualSelector"]) {
+            generate_selector(job);
+        }
+        // A name that cannot be a label is reported once where only the template's labels are made of it.
+        if labelled || label_value_errors(job.name()).is_empty() {
+            labels_of_template(job);
+        }
+    }
+
+    fn prepare_update(&self, job: &mut Value, old: &Value) {
+        workload::prepare_template(job, Some(old));
+        labels_of_template(job);
+    }
+
+    fn validate_create(&self, job: &Value, errors: &mut Errors) {
+        generated_selector(job, true, errors);
+        validate(job, None, errors);
+        host_names(job, errors);
+    }
+
+    fn validate_update(&self, job: &Value, old: &Value, errors: &mut Errors) {
+        let labels = old.map(&TEMPLATE_LABELS);
+        let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
+        generated_selector(job, has(UID) && has(NAME), errors);
+        let mut of_spec = Errors::new();
+        validate(job, Some(old), &mut of_spec);
+        errors.extend(of_spec.iter().cloned());
+        host_names(job, errors);
+        // Upstream asks once as for a new job and once as for a changed one.
+        errors.extend(of_spec.iter().cloned());
+        completions_update(job, old, errors);
+        workload::selector_stays(job, old, errors);
+        template_update::check(job, old, errors);
+        for (field, shown) in [
+            ("completionMode", "*s"),
+            ("podFailurePolicy", "*batch.PodFailurePolicy"),
+            ("backoffLimitPerIndex", "*n"),
+            ("managedBy", "*s"),
+            ("successPolicy", "*batch.SuccessPolicy"),
+        ] {
+            immutable_field(shown, job, old, &["spec", field], errors);
+        }
+    }
+
+    fn validate_status_update(&self, job: &Value, old: &Value, errors: &mut Errors) {
+        status::check(job, old, errors);
+    }
+
+    fn warnings(&self, job: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if old.is_none() {
+            warnings.extend(workload::name_warning(job.name()));
+        }
+        if old.is_none_or(|old| old.generation() != job.generation()) {
+            let spec = job.field(&["spec"]).unwrap_or(&Value::Null);
+            warnings.extend(spec_warnings(spec, &FieldPath::root("spec")));
+        }
+        warnings
+    }
+}
+
+fn spec_defaults(spec: &mut Value) {
+    if spec.field(&["completions"]).is_none() && spec.field(&["parallelism"]).is_none() {
+        fill(spec, "completions", 1);
+    }
+    fill(spec, "parallelism", 1);
+    let retries = match spec.field(&["backoffLimitPerIndex"]) {
+        Some(_) => i32::MAX,
+        None => 6,
+    };
+    fill(spec, "backoffLimit", retries);
+    fill(spec, "completionMode", "NonIndexed");
+    fill(spec, "suspend", false);
+    let replacement = match spec.field(&["podFailurePolicy"]) {
+        Some(_) => "Failed",
+        None => "TerminatingOrFailed",
+    };
+    fill(spec, "podReplacementPolicy", replacement);
+    fill(spec, "manualSelector", false);
+}
+
+/// Defaults that a job's spec has also within a cron job.
+pub(super) fn template_defaults(spec: &mut Value) {
+    pod_defaults::template(spec, &["template"]);
+    let rules = get_mut(spec, &["podFailurePolicy"]).into_iter();
+    for rule in rules.flat_map(|policy| each(policy, "rules")) {
+        each(rule, "onPodConditions").for_each(|pattern| fill_text(pattern, "status", "True"));
+    }
+}
+
+/// What is said about a job's spec, also within a cron job.
+pub(super) fn spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let above = |field: &str, many: i64| spec.number(&[field]).is_some_and(|number| number > many);
+    if spec.text(&["completionMode"]) == "Indexed"
+        && above("completions", MANY_COMPLETIONS)
+        && above("parallelism", HIGH_PARALLELISM)
+    {
+        warnings.push(format!(
+            "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
+             Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
+        ));
+    }
+    if let Some(template) = spec.field(&["template"]) {
+        warnings.extend(pod_warnings::template(template, &path.child("template")));
+    }
+    warnings
+}
+
+/// A selector and labels by which no other job's pods can be taken for this one's.
+fn generate_selector(job: &mut Value) {
+    let (name, uid) = (job.name().to_owned(), job.uid().to_owned());
+    let labels = job.map_mut(&TEMPLATE_LABELS);
+    for (key, value) in [
+        (LEGACY_NAME, &name),
+        (NAME, &name),
+        (LEGACY_UID, &uid),
+        (UID, &uid),
+    ] {
+        labels.entry(key).or_insert_with(|| value.as_str().into());
+    }
+    job.map_mut(&["spec", "selector", "matchLabels"])
+        .entry(UID)
+        .or_insert_with(|| uid.into());
+}
+
+/// A job without labels has those of its pods, with those that were made for them.
+fn labels_of_template(job: &mut Value) {
+    if job.labels().is_some_and(|own| !own.is_empty()) {
+        return;
+    }
+    if let Some(labels) = job
+        .map(&TEMPLATE_LABELS)
+        .filter(|labels| !labels.is_empty())
+    {
+        let labels = labels.clone();
+        job.set(&["metadata", "labels"], labels);
+    }
+}
+
+/// Whether the selector and the labels are those that are made. `prefixed` asks for the labels that came later, too.
+fn generated_selector(job: &Value, prefixed: bool, errors: &mut Errors) {
+    let selector = job.field(&["spec", "selector"]);
+    let Some(selector) = selector.filter(|_| !job.flag(&["spec", "manualSelector"])) else {
+        return;
+    };
+    let labels = job.map(&TEMPLATE_LABELS);
+    let path = FieldPath::root("spec.template.metadata.labels");
+    let mut made = vec![(LEGACY_UID, job.uid()), (LEGACY_NAME, job.name())];
+    if prefixed {
+        made.extend([(UID, job.uid()), (NAME, job.name())]);
+    }
+    for (key, value) in &made {
+        let detail = format!("must be '{value}'");
+        match labels.and_then(|labels| labels.get(*key)) {
+            None => errors.push(FieldError::required(&path.key(key), detail)),
+            Some(found) if found.as_str() == Some(*value) => {}
+            Some(_) => {
+                let shown = as_internal("{}s", job.field(&TEMPLATE_LABELS));
+                errors.push(FieldError::invalid(&path.key(key), shown, detail));
+            }
+        }
+    }
+    let selects = LabelSelector::from_object(Some(selector));
+    if selects.is_ok_and(|selects| !selects.matches(made.as_slice())) {
+        let shown = as_internal("*metav1.LabelSelector", selector);
+        let path = FieldPath::root("spec.selector");
+        let detail = "`selector` not auto-generated";
+        errors.push(FieldError::invalid(&path, shown, detail));
+    }
+}
+
+fn validate(job: &Value, old: Option<&Value>, errors: &mut Errors) {
+    let path = FieldPath::root("spec");
+    let spec = job.field(&["spec"]).unwrap_or(&Value::Null);
+    let old = old.and_then(|old| old.field(&["spec"]));
+    check_spec(spec, old, &path, errors);
+    let selector = spec.field(&["selector"]);
+    match selector {
+        None => errors.push(FieldError::required(&path.child("selector"), "")),
+        Some(selector) => label_selector(selector, &path.child("selector"), errors),
+    }
+    if let Ok(selector) = LabelSelector::from_object(selector) {
+        workload::template_selected(spec, |labels| selector.matches(&labels), &path, errors);
+    }
+}
+
+/// The pods of an indexed job get host names with their index.
+fn host_names(job: &Value, errors: &mut Errors) {
+    let completions = job.number(&["spec", "completions"]).unwrap_or_default();
+    if job.text(&["spec", "completionMode"]) != "Indexed" || completions <= 0 {
+        return;
+    }
+    let host = format!("{}-{}", job.name(), completions - 1);
+    if !dns_label_errors(&host).is_empty() {
+        let path = FieldPath::root("metadata.name");
+        let detail = format!("will not able to create pod with invalid DNS label: {host}");
+        errors.push(FieldError::invalid(&path, job.name(), detail));
+    }
+}
+
+/// Only an indexed job can be scaled.
+fn completions_update(job: &Value, old: &Value, errors: &mut Errors) {
+    let completions = job.field(&["spec", "completions"]);
+    if completions == old.field(&["spec", "completions"]) {
+        return;
+    }
+    let path = FieldPath::root("spec.completions");
+    let shown = || completions.unwrap_or(&Value::Null);
+    if job.text(&["spec", "completionMode"]) != "Indexed" {
+        errors.push(FieldError::immutable(&path, shown()));
+    } else if completions.is_some() && completions != job.field(&["spec", "parallelism"]) {
+        let detail = "can only be modified in tandem with spec.parallelism";
+        errors.push(FieldError::invalid(&path, shown(), detail));
+    }
+}
+
+#[cfg(test)]
+mod tests;

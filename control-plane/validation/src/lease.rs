@@ -1,0 +1,63 @@
+//! Leases: who holds what, and until when.
+//!
+//! Upstream: `pkg/registry/coordination/lease`.
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use serde_json::Value;
+
+use super::RestStrategy;
+use super::checks::{Errors, not_negative};
+
+/// Belong to a feature that is off by default.
+const COORDINATED: [&str; 2] = ["strategy", "preferredHolder"];
+
+pub(super) struct Lease;
+
+impl RestStrategy for Lease {
+    fn prepare_create(&self, object: &mut Value) {
+        for field in COORDINATED {
+            object.remove_field(&["spec", field]);
+        }
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        for field in COORDINATED {
+            if old.field(&["spec", field]).is_none() {
+                object.remove_field(&["spec", field]);
+            }
+        }
+    }
+
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        let path = FieldPath::root("spec");
+        let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
+        let seconds = spec.number(&["leaseDurationSeconds"]);
+        if let Some(seconds) = seconds.filter(|seconds| *seconds <= 0) {
+            let path = path.child("leaseDurationSeconds");
+            errors.push(FieldError::invalid(
+                &path,
+                seconds,
+                "must be greater than 0",
+            ));
+        }
+        not_negative(spec, "leaseTransitions", &path, errors);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::check::{created, stored};
+
+    #[test]
+    fn leases_last() {
+        assert_eq!(
+            created(&Lease, json!({"spec": {"leaseDurationSeconds": 0}})),
+            ["spec.leaseDurationSeconds: Invalid value: 0: must be greater than 0"]
+        );
+        let kept = stored(&Lease, json!({"spec": {"preferredHolder": "a"}}));
+        assert_eq!(kept, json!({"spec": {}}));
+    }
+}

@@ -1,0 +1,457 @@
+//! validation: defaulting and validation of the built-in kinds, and their REST strategies.
+//!
+//! The API server handles every kind alike. Where Kubernetes treats a kind specially, that kind has a file here that implements
+//! [`RestStrategy`] and a row in `TABLE`; every method's default is what most kinds do. `strategy_options.rs` has what is a mere
+//! setting, and `subresources.rs` the subresources that change a part of their object. Nothing here does I/O, reads a clock or
+//! knows the server.
+//!
+//! Upstream: `pkg/apis`, `pkg/registry`, `staging/src/k8s.io/apiserver/pkg/registry/rest`.
+
+mod addresses;
+mod admission_policy;
+mod api_service;
+mod autoscaling;
+mod certificate_signing_request;
+mod checks;
+mod claim_checks;
+mod conditions;
+mod config_map;
+mod controller_revision;
+mod crd;
+mod cron_job;
+mod csi;
+mod csi_driver;
+mod csr_spec;
+mod daemon_set;
+mod deployment;
+mod devices;
+mod endpoint_slice;
+mod endpoints;
+mod ephemeral_containers;
+mod event;
+mod expressions;
+mod flow_control;
+mod flow_schema;
+pub mod hpa_annotations;
+mod image_name;
+mod immutable;
+mod ingress;
+mod ingress_class;
+mod int_or_percent;
+mod ip_address;
+mod job;
+mod key_pairs;
+mod lease;
+mod limit_range;
+mod match_conditions;
+mod names;
+mod namespace;
+mod network_policy;
+mod node;
+mod node_annotations;
+mod node_selectors;
+mod persistent_volume;
+mod persistent_volume_claim;
+mod pod;
+mod pod_checks;
+mod pod_defaults;
+mod pod_disabled_fields;
+mod pod_disruption_budget;
+mod pod_warnings;
+mod priority_class;
+mod priority_level;
+mod replica_set;
+mod resize;
+mod resource_quota;
+mod resources;
+mod role;
+mod role_binding;
+mod runtime_class;
+mod secret;
+mod service;
+mod service_account;
+mod service_changes;
+mod service_checks;
+mod service_cidr;
+mod service_defaults;
+mod service_families;
+mod service_warnings;
+mod stateful_set;
+mod storage_class;
+mod strategy_options;
+mod subresources;
+mod taints;
+mod template_metadata;
+mod tolerations;
+mod values;
+mod volume_attachment;
+mod volume_defaults;
+mod volume_sources;
+mod webhook_client;
+mod webhook_rules;
+mod webhooks;
+mod workload_checks;
+
+use api_machinery::{FieldErrors, Form, ObjectExt, Schema, Timestamp, apply_defaults, decode};
+use serde_json::Value;
+
+pub use addresses::canonical_ip_error;
+pub use expressions::{
+    CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables,
+};
+pub use strategy_options::{
+    CUSTOM_RESOURCE_OPTIONS, GarbageCollectionPolicy, GenerationPolicy, NameFormat,
+    StrategyOptions, metadata_checks, strategy_options_for,
+};
+pub use subresources::{
+    SubresourceStrategy, SubresourceUpdate, copy_field, subresource_update_for, with_fields,
+};
+
+/// The defaulting and validation of one kind. Objects are in the storage version, defaulted by the schema, with well-formed metadata.
+pub trait RestStrategy: Send + Sync {
+    /// Defaults that the schema cannot express (they depend on other fields). Runs on every object decoded from a
+    /// client, after the schema's own defaults.
+    fn default(&self, _object: &mut Value) {}
+
+    /// Sets and clears what is the server's own. `status` is gone already where it is a subresource.
+    fn prepare_create(&self, _object: &mut Value) {}
+
+    /// Sets and clears what is the server's own. `status` is the old one already where it is a subresource.
+    fn prepare_update(&self, _object: &mut Value, _old: &Value) {}
+
+    /// For an update through `/status`: all but `status` and metadata is the old one already.
+    fn prepare_status_update(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
+
+    /// The object with what a delete leaves to be done, where the kind has that: finalizers of the server's own.
+    fn prepare_delete(&self, _object: &Value, _now: Timestamp) -> Option<Value> {
+        None
+    }
+
+    fn validate_create(&self, _object: &Value, _errors: &mut FieldErrors) {}
+
+    /// Also responsible for what [`RestStrategy::validate_create`] checks, as far as an update could break it.
+    fn validate_update(&self, object: &Value, _old: &Value, errors: &mut FieldErrors) {
+        self.validate_create(object, errors);
+    }
+
+    fn validate_status_update(&self, _object: &Value, _old: &Value, _errors: &mut FieldErrors) {}
+
+    /// As [`RestStrategy::validate_update`], but lets through what was wrong before: who changes another field is not to blame. Returns
+    /// messages for the user.
+    fn ratchet_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
+        only_new(self, Self::validate_update, object, old, errors);
+        Vec::new()
+    }
+
+    /// The same for an update through `/status`.
+    fn ratchet_status_update(
+        &self,
+        object: &Value,
+        old: &Value,
+        errors: &mut FieldErrors,
+    ) -> Vec<String> {
+        only_new(self, Self::validate_status_update, object, old, errors);
+        Vec::new()
+    }
+
+    /// Messages for the user about what [`RestStrategy::prepare_create`] changes for good.
+    fn prepare_warnings(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Messages for the user's `Warning` headers.
+    fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The same for an update through `/status`.
+    fn status_warnings(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The warning for every user of a deprecated kind.
+    fn deprecation(&self) -> Option<&str> {
+        None
+    }
+}
+
+/// Adds what is wrong with an object, but not what is wrong with the stored one as well.
+fn only_new<R: RestStrategy + ?Sized>(
+    strategy: &R,
+    validate: fn(&R, &Value, &Value, &mut FieldErrors),
+    object: &Value,
+    old: &Value,
+    errors: &mut FieldErrors,
+) {
+    let found = |object: &Value, old: &Value| {
+        let mut errors = FieldErrors::new();
+        validate(strategy, object, old, &mut errors);
+        errors
+    };
+    if found(object, old).is_empty() {
+        return;
+    }
+    // The stored object may be older than some defaults, and than what decoding adds.
+    let mut old = decoded(old);
+    strategy.default(&mut old);
+    let known = found(&old, &old);
+    let found = found(object, &old);
+    errors.extend(found.iter().filter(|error| !known.contains(error)).cloned());
+}
+
+/// A stored object in the form that decoding gives to one of today: only then do equal objects have equal values.
+fn decoded(object: &Value) -> Value {
+    let schema = Schema::global();
+    let version = object.api_version();
+    let (group, version) = version.rsplit_once('/').unwrap_or(("", version));
+    let id = schema.kind(group, version, object.kind());
+    let mut object = object.clone();
+    if let Some(id) = id
+        && decode(schema, id, &mut object, Form::Complete).is_ok()
+    {
+        apply_defaults(schema, id, &mut object);
+    }
+    object
+}
+
+/// The strategy of kinds that have none of their own.
+struct DefaultStrategy;
+
+impl RestStrategy for DefaultStrategy {}
+
+/// One row: group, kind, strategy.
+type Row = (&'static str, &'static str, &'static dyn RestStrategy);
+
+const CORE: &str = "";
+const APPS: &str = "apps";
+const ADMISSION: &str = "admissionregistration.k8s.io";
+const FLOWCONTROL: &str = "flowcontrol.apiserver.k8s.io";
+const NETWORKING: &str = "networking.k8s.io";
+const RBAC: &str = "rbac.authorization.k8s.io";
+const RESOURCE: &str = "resource.k8s.io";
+const STORAGE: &str = "storage.k8s.io";
+
+/// Kinds with a strategy of their own.
+const TABLE: &[Row] = &[
+    (CORE, "ConfigMap", &config_map::ConfigMap),
+    (CORE, "Endpoints", &endpoints::Endpoints),
+    (CORE, "Event", &event::Event),
+    ("events.k8s.io", "Event", &event::StrictEvent),
+    (CORE, "LimitRange", &limit_range::LimitRange),
+    (CORE, "Namespace", &namespace::Namespace),
+    (CORE, "Node", &node::Node),
+    (
+        CORE,
+        "PersistentVolume",
+        &persistent_volume::PersistentVolume,
+    ),
+    (
+        CORE,
+        "PersistentVolumeClaim",
+        &persistent_volume_claim::PersistentVolumeClaim,
+    ),
+    (CORE, "Pod", &pod::Pod),
+    (CORE, "PodTemplate", &pod::PodTemplate),
+    (
+        CORE,
+        "ReplicationController",
+        &replica_set::ReplicationController,
+    ),
+    (CORE, "ResourceQuota", &resource_quota::ResourceQuota),
+    (CORE, "Secret", &secret::Secret),
+    (CORE, "Service", &service::Service),
+    (CORE, "ServiceAccount", &service_account::ServiceAccount),
+    (APPS, "DaemonSet", &daemon_set::DaemonSet),
+    (APPS, "Deployment", &deployment::Deployment),
+    (
+        APPS,
+        "ControllerRevision",
+        &controller_revision::ControllerRevision,
+    ),
+    (APPS, "ReplicaSet", &replica_set::ReplicaSet),
+    (APPS, "StatefulSet", &stateful_set::StatefulSet),
+    (
+        "autoscaling",
+        "HorizontalPodAutoscaler",
+        &autoscaling::HorizontalPodAutoscaler,
+    ),
+    ("batch", "CronJob", &cron_job::CronJob),
+    ("batch", "Job", &job::Job),
+    (
+        "certificates.k8s.io",
+        "CertificateSigningRequest",
+        &certificate_signing_request::CertificateSigningRequest,
+    ),
+    ("coordination.k8s.io", "Lease", &lease::Lease),
+    (
+        "discovery.k8s.io",
+        "EndpointSlice",
+        &endpoint_slice::EndpointSlice,
+    ),
+    (FLOWCONTROL, "FlowSchema", &flow_schema::FlowSchema),
+    (
+        FLOWCONTROL,
+        "PriorityLevelConfiguration",
+        &priority_level::PriorityLevel,
+    ),
+    (NETWORKING, "IPAddress", &ip_address::IpAddress),
+    (NETWORKING, "Ingress", &ingress::Ingress),
+    (NETWORKING, "IngressClass", &ingress_class::IngressClass),
+    (NETWORKING, "NetworkPolicy", &network_policy::NetworkPolicy),
+    (NETWORKING, "ServiceCIDR", &service_cidr::ServiceCidr),
+    ("node.k8s.io", "RuntimeClass", &runtime_class::RuntimeClass),
+    (
+        "policy",
+        "PodDisruptionBudget",
+        &pod_disruption_budget::PodDisruptionBudget,
+    ),
+    (RBAC, "ClusterRole", &role::Role { namespaced: false }),
+    (
+        RBAC,
+        "ClusterRoleBinding",
+        &role_binding::RoleBinding { namespaced: false },
+    ),
+    (RBAC, "Role", &role::Role { namespaced: true }),
+    (
+        RBAC,
+        "RoleBinding",
+        &role_binding::RoleBinding { namespaced: true },
+    ),
+    (
+        "scheduling.k8s.io",
+        "PriorityClass",
+        &priority_class::PriorityClass,
+    ),
+    (RESOURCE, "DeviceClass", &devices::DeviceClass),
+    (RESOURCE, "ResourceClaim", &devices::ResourceClaim),
+    (
+        RESOURCE,
+        "ResourceClaimTemplate",
+        &devices::ResourceClaimTemplate,
+    ),
+    (RESOURCE, "ResourceSlice", &devices::ResourceSlice),
+    (STORAGE, "CSIDriver", &csi_driver::CsiDriver),
+    (STORAGE, "CSINode", &csi::CsiNode),
+    (STORAGE, "CSIStorageCapacity", &csi::CsiStorageCapacity),
+    (STORAGE, "StorageClass", &storage_class::StorageClass),
+    (
+        STORAGE,
+        "VolumeAttachment",
+        &volume_attachment::VolumeAttachment,
+    ),
+    (
+        STORAGE,
+        "VolumeAttributesClass",
+        &storage_class::VolumeAttributesClass,
+    ),
+    (
+        ADMISSION,
+        "MutatingAdmissionPolicy",
+        &admission_policy::Policy { mutating: true },
+    ),
+    (
+        ADMISSION,
+        "MutatingAdmissionPolicyBinding",
+        &admission_policy::PolicyBinding { mutating: true },
+    ),
+    (
+        ADMISSION,
+        "MutatingWebhookConfiguration",
+        &webhooks::Webhooks { mutating: true },
+    ),
+    (
+        ADMISSION,
+        "ValidatingAdmissionPolicy",
+        &admission_policy::Policy { mutating: false },
+    ),
+    (
+        ADMISSION,
+        "ValidatingAdmissionPolicyBinding",
+        &admission_policy::PolicyBinding { mutating: false },
+    ),
+    (
+        ADMISSION,
+        "ValidatingWebhookConfiguration",
+        &webhooks::Webhooks { mutating: false },
+    ),
+    (
+        "apiextensions.k8s.io",
+        "CustomResourceDefinition",
+        &crd::CustomResourceDefinition,
+    ),
+    (
+        "apiregistration.k8s.io",
+        "APIService",
+        &api_service::ApiService,
+    ),
+];
+
+/// The strategy of a kind.
+pub fn strategy_for(group: &str, kind: &str) -> &'static dyn RestStrategy {
+    TABLE
+        .iter()
+        .find(|(g, k, _)| *g == group && *k == kind)
+        .map_or(&DefaultStrategy, |(_, _, strategy)| *strategy)
+}
+
+#[cfg(test)]
+mod check;
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use api_machinery::{KindTable, is_internal_type};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_row_names_a_kind() {
+        let kinds = KindTable::builtin();
+        for (group, kind, _) in TABLE {
+            assert!(kinds.kind(group, kind).is_some(), "{group} {kind}");
+        }
+    }
+
+    /// Decoding adds a null that claims of an older version lack.
+    #[test]
+    fn an_older_form_is_no_change() {
+        let source = json!({"kind": "PersistentVolumeClaim", "name": "a"});
+        let old = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "b"}, "spec": {
+            "accessModes": ["ReadWriteOnce"], "dataSource": source, "resources": {"requests": {"storage": "1Gi"}}}});
+        let strategy = strategy_for(CORE, "PersistentVolumeClaim");
+        let mut new = decoded(&old);
+        assert_ne!(new["spec"]["dataSource"], source);
+        strategy.default(&mut new);
+        strategy.prepare_update(&mut new, &old);
+        let mut errors = FieldErrors::new();
+        strategy.ratchet_update(&new, &old, &mut errors);
+        assert!(errors.is_empty(), "{errors:?}");
+    }
+
+    /// A misspelt type would be shown in its published form, which nobody notices.
+    #[test]
+    fn messages_show_types_that_exist() {
+        let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+        let mut found = 0;
+        while let Some(path) = open.pop() {
+            if let Ok(folder) = path.read_dir() {
+                open.extend(folder.map(|file| file.expect("a file").path()));
+                continue;
+            }
+            let text = std::fs::read_to_string(&path).expect("source text");
+            for function in ["as_internal(", "internal_diff("] {
+                for call in text.split(function).skip(1) {
+                    let quoted = call.trim_start().strip_prefix('"');
+                    let Some((name, _)) = quoted.and_then(|rest| rest.split_once('"')) else {
+                        continue;
+                    };
+                    found += 1;
+                    assert!(is_internal_type(name), "{name} in {}", path.display());
+                }
+            }
+        }
+        assert!(found > 0);
+    }
+}

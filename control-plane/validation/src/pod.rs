@@ -1,0 +1,260 @@
+//! Pods, and the templates that stand alone.
+//!
+//! Upstream: `pkg/registry/core/pod`.
+
+mod create;
+mod status;
+mod update;
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, dns_label_errors};
+use component_helpers::compute_pod_qos;
+use serde_json::{Value, json};
+
+use super::checks::Errors;
+use super::pod_checks::{annotations, profiles};
+use super::{RestStrategy, only_new, pod_checks, pod_defaults, pod_disabled_fields, pod_warnings};
+
+pub(super) struct Pod;
+
+impl RestStrategy for Pod {
+    fn default(&self, pod: &mut Value) {
+        pod_defaults::pod(pod);
+    }
+
+    fn prepare_warnings(&self, pod: &Value) -> Vec<String> {
+        create::app_armor_warnings(pod)
+    }
+
+    fn prepare_create(&self, pod: &mut Value) {
+        if let Some(spec) = pod.get_mut("spec") {
+            // Admission chose the account after the defaults were set.
+            pod_defaults::mirror_service_account(spec);
+        }
+        // Who says the class gets it, as upstream has it.
+        let class = match pod.text(&["status", "qosClass"]) {
+            "" => compute_pod_qos(pod).as_str().to_owned(),
+            stated => stated.to_owned(),
+        };
+        pod.set(&["status"], json!({"phase": "Pending", "qosClass": class}));
+        pod_disabled_fields::template(pod, None);
+        create::set_gated_condition(pod);
+        create::select_by_own_labels(pod);
+        create::write_app_armor_fields(pod);
+    }
+
+    fn prepare_update(&self, pod: &mut Value, old: &Value) {
+        pod_disabled_fields::template(pod, Some(old));
+    }
+
+    fn prepare_status_update(&self, pod: &mut Value, old: &Value, _now: Timestamp) {
+        status::complete(pod, old);
+        pod_disabled_fields::status(pod, old);
+    }
+
+    fn validate_create(&self, pod: &Value, errors: &mut Errors) {
+        pod_checks::pod(pod, None, errors);
+        let path = FieldPath::root("spec");
+        if !pod.list(&["spec", "ephemeralContainers"]).is_empty() {
+            let path = path.child("ephemeralContainers");
+            errors.push(FieldError::forbidden(&path, "cannot be set on create"));
+        }
+        let is_placed = !pod.text(&["spec", "nodeName"]).is_empty();
+        if is_placed && !pod.list(&["spec", "schedulingGates"]).is_empty() {
+            let detail = "cannot be set until all schedulingGates have been cleared";
+            errors.push(FieldError::forbidden(&path.child("nodeName"), detail));
+        }
+        profiles::agree(pod, &path, errors);
+    }
+
+    fn validate_update(&self, pod: &Value, old: &Value, errors: &mut Errors) {
+        pod_checks::pod(pod, Some(old), errors);
+        annotations::check_update(pod, old, errors);
+        let [spec, old] = [pod, old].map(|pod| pod.field(&["spec"]).unwrap_or(&Value::Null));
+        update::check(spec, old, errors);
+    }
+
+    fn validate_status_update(&self, pod: &Value, old: &Value, errors: &mut Errors) {
+        annotations::check_update(pod, old, errors);
+        status::check(pod, old, errors);
+    }
+
+    fn warnings(&self, pod: &Value, old: Option<&Value>) -> Vec<String> {
+        if old.is_some() {
+            // Nobody reads what is said to those who change pods.
+            return Vec::new();
+        }
+        let wrong = dns_label_errors(pod.name());
+        let mut warnings = Vec::new();
+        if !wrong.is_empty() {
+            warnings.push(format!(
+                "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is \
+                 recommended: [{}]",
+                wrong.join(" ")
+            ));
+        }
+        warnings.extend(pod_warnings::pod(pod));
+        warnings
+    }
+
+    fn ratchet_status_update(&self, pod: &Value, old: &Value, errors: &mut Errors) -> Vec<String> {
+        only_new(self, Self::validate_status_update, pod, old, errors);
+        status::warnings(pod)
+    }
+}
+
+/// Whether the pod is the image of one that its node runs from a file.
+pub(super) fn is_static(pod: &Value) -> bool {
+    let annotation = "kubernetes.io/config.mirror";
+    pod.field(&["metadata", "annotations", annotation])
+        .is_some()
+}
+
+pub(super) struct PodTemplate;
+
+impl RestStrategy for PodTemplate {
+    fn default(&self, object: &mut Value) {
+        pod_defaults::template(object, &["template"]);
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        if let Some(template) = object.get_mut("template") {
+            pod_disabled_fields::template(template, None);
+        }
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        if let Some(template) = object.get_mut("template") {
+            pod_disabled_fields::template(template, old.field(&["template"]));
+        }
+    }
+
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        let template = object.field(&["template"]).unwrap_or(&Value::Null);
+        pod_checks::template(template, None, &FieldPath::root("template"), errors);
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        let [template, old] =
+            [object, old].map(|object| object.field(&["template"]).unwrap_or(&Value::Null));
+        pod_checks::template(template, Some(old), &FieldPath::root("template"), errors);
+    }
+
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let template = object.field(&["template"]);
+        if old.is_some_and(|old| old.field(&["template"]) == template) {
+            return Vec::new();
+        }
+        let template = template.unwrap_or(&Value::Null);
+        pod_warnings::template(template, &FieldPath::root("template"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::{created, updated};
+
+    fn pod(spec: Value) -> Value {
+        json!({"metadata": {"name": "web"}, "spec": spec})
+    }
+
+    #[test]
+    fn good_pods_pass() {
+        let spec = json!({"containers": [{"name": "a", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+            "resources": {"limits": {"cpu": "1"}}, "readinessProbe": {"tcpSocket": {"port": "http"}},
+            "ports": [{"name": "http", "containerPort": 80}],
+            "env": [{"name": "E", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]}],
+            "volumes": [{"name": "v", "configMap": {"name": "c"}}]});
+        assert_eq!(created(&Pod, pod(spec)), [""; 0]);
+    }
+
+    #[test]
+    fn errors_are_upstreams() {
+        for (spec, expected) in [
+            (json!({}), vec!["spec.containers: Required value"]),
+            (
+                json!({"containers": [{"name": "A_b", "image": ""}]}),
+                vec![
+                    "spec.containers[0].name: Invalid value: \"A_b\": a lowercase RFC 1123 label must consist of lower \
+                     case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. \
+                     'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')",
+                    "spec.containers[0].image: Required value",
+                ],
+            ),
+            (
+                json!({"containers": [{"name": "a", "image": "i"}, {"name": "a", "image": "i"}]}),
+                vec!["spec.containers[1].name: Duplicate value: \"a\""],
+            ),
+            (
+                json!({"containers": [{"name": "a", "image": "i"}], "restartPolicy": "Sometimes"}),
+                vec![
+                    "spec.restartPolicy: Unsupported value: \"Sometimes\": supported values: \"Always\", \"OnFailure\", \
+                     \"Never\"",
+                ],
+            ),
+            (
+                json!({"containers": [{"name": "a", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]}),
+                vec!["spec.containers[0].volumeMounts[0].name: Not found: \"v\""],
+            ),
+            (
+                json!({"containers": [{"name": "a", "image": "i",
+                    "resources": {"limits": {"cpu": "1"}, "requests": {"cpu": "2"}}}]}),
+                vec![
+                    "spec.containers[0].resources.requests: Invalid value: \"2\": must be less than or equal to cpu limit \
+                     of 1",
+                ],
+            ),
+            (
+                json!({"containers": [{"name": "a", "image": "i", "livenessProbe": {}}]}),
+                vec![
+                    "spec.containers[0].livenessProbe: Required value: must specify a handler type",
+                ],
+            ),
+        ] {
+            assert_eq!(created(&Pod, pod(spec)), expected);
+        }
+    }
+
+    #[test]
+    fn only_images_and_few_others_change() {
+        let old = pod(json!({"containers": [{"name": "a", "image": "i:1"}]}));
+        let image = pod(json!({"containers": [{"name": "a", "image": "i:2"}]}));
+        assert_eq!(updated(&Pod, image, &old), [""; 0]);
+        let command = pod(json!({"containers": [{"name": "a", "image": "i:1", "command": ["x"]}]}));
+        let errors = updated(&Pod, command, &old);
+        assert!(
+            errors[0].starts_with("spec: Forbidden: pod updates may not change fields other than"),
+            "{errors:?}"
+        );
+        let more = pod(
+            json!({"containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "i"}]}),
+        );
+        assert_eq!(
+            updated(&Pod, more, &old),
+            ["spec.containers: Forbidden: pod updates may not add or remove containers"]
+        );
+    }
+
+    #[test]
+    fn ended_containers_stay_ended() {
+        let status = |state: Value| {
+            json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a"}]},
+                "status": {"qosClass": "BestEffort", "containerStatuses": [{"name": "a", "state": state}]}})
+        };
+        let old = status(json!({"terminated": {"exitCode": 0}}));
+        let mut new = status(json!({"running": {}}));
+        new["status"]["podIP"] = "10.0.0.1".into();
+        new.remove_field(&["status", "qosClass"]);
+        Pod.prepare_status_update(&mut new, &old, Timestamp::UNIX_EPOCH);
+        assert_eq!(new["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]));
+        let mut errors = Errors::new();
+        Pod.validate_status_update(&new, &old, &mut errors);
+        let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(
+            texts,
+            [
+                "status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"
+            ]
+        );
+    }
+}

@@ -1,0 +1,312 @@
+//! What may change in the spec of a pod that exists: a few fields, and a bit more while nobody has placed it.
+
+use std::collections::{HashMap, HashSet};
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, internal_diff};
+use serde_json::Value;
+
+use crate::checks::Errors;
+use crate::copy_field;
+use crate::pod_checks::image_text;
+use crate::tolerations::tolerations;
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+pub(super) fn check(spec: &Value, old: &Value, errors: &mut Errors) {
+    let path = FieldPath::root("spec");
+    for list in ["containers", "initContainers"] {
+        if !images(
+            spec.list(&[list]),
+            old.list(&[list]),
+            &path.child(list),
+            errors,
+        ) {
+            return;
+        }
+    }
+    if !deadline(spec, old, &path.child("activeDeadlineSeconds"), errors) {
+        return;
+    }
+    kept_tolerations(spec, old, &path.child("tolerations"), errors);
+    no_new_gates(spec, old, &path.child("schedulingGates"), errors);
+    if spec == old {
+        return;
+    }
+    let mut allowed = spec.clone();
+    for field in ["activeDeadlineSeconds", "schedulingGates", "tolerations"] {
+        copy_field(&mut allowed, old, &[field]);
+    }
+    for list in ["containers", "initContainers"] {
+        let containers = allowed.get_mut(list).and_then(Value::as_array_mut);
+        let containers = containers.into_iter().flatten();
+        for (container, old) in containers.zip(old.list(&[list])) {
+            copy_field(container, old, &["image"]);
+        }
+    }
+    let grace = |spec: &Value| spec.number(&["terminationGracePeriodSeconds"]);
+    if grace(old).is_some_and(|seconds| seconds < 0) && grace(spec) == Some(1) {
+        copy_field(&mut allowed, old, &["terminationGracePeriodSeconds"]);
+    }
+    if !old.list(&["schedulingGates"]).is_empty() {
+        narrowed_selector(&mut allowed, old, &path.child("nodeSelector"), errors);
+        let affinity = path.child("affinity");
+        narrowed_affinity(&mut allowed, old, &affinity.child("nodeAffinity"), errors);
+    }
+    if allowed != *old {
+        let diff = internal_diff("core.PodSpec", old, &allowed);
+        let detail = format!(
+            "pod updates may not change fields other than `spec.containers[*].image`,\
+             `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing \
+             tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)\n{diff}"
+        );
+        errors.push(FieldError::forbidden(&path, detail));
+    }
+}
+
+/// Images may change, containers stay. Returns whether they do.
+fn images(new: &[Value], old: &[Value], list: &FieldPath<'_>, errors: &mut Errors) -> bool {
+    if new.len() != old.len() {
+        let detail = "pod updates may not add or remove containers";
+        errors.push(FieldError::forbidden(list, detail));
+        return false;
+    }
+    for (i, container) in new.iter().enumerate() {
+        let path = list.index(i);
+        if container.text(&["image"]).is_empty() {
+            errors.push(FieldError::required(&path.child("image"), ""));
+        }
+        image_text(container, &path, errors);
+    }
+    true
+}
+
+/// A pod's life may only become shorter. Returns whether the rest is worth a look.
+fn deadline(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
+    let seconds = |spec: &Value| spec.number(&["activeDeadlineSeconds"]);
+    let (new, old) = (seconds(spec), seconds(old));
+    let detail = match (new, old) {
+        (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => {
+            "must be between 0 and 2147483647, inclusive"
+        }
+        (Some(new), Some(old)) if new > old => "must be less than or equal to previous value",
+        (None, Some(_)) => "must not update from a positive integer to nil value",
+        _ => return true,
+    };
+    let shown = new.map_or(Value::Null, Value::from);
+    errors.push(FieldError::invalid(path, shown, detail));
+    new.is_none()
+}
+
+fn kept_tolerations(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let what = |toleration: &'_ Value| {
+        ["key", "operator", "value", "effect"].map(|field| toleration.text(&[field]).to_owned())
+    };
+    let new = spec.list(&["tolerations"]);
+    let old = old.list(&["tolerations"]);
+    if new != old {
+        let known: HashSet<_> = new.iter().map(what).collect();
+        if !old
+            .iter()
+            .all(|toleration| known.contains(&what(toleration)))
+        {
+            let detail = "existing toleration can not be modified except its tolerationSeconds";
+            errors.push(FieldError::forbidden(path, detail));
+            return;
+        }
+    }
+    tolerations(new, path, errors);
+}
+
+fn no_new_gates(spec: &Value, old: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
+    let names = |spec: &'_ Value| {
+        let gates = spec.list(&["schedulingGates"]).iter().enumerate();
+        let named = gates.map(|(i, gate)| (gate.text(&["name"]).to_owned(), i));
+        named.collect::<HashMap<_, _>>()
+    };
+    let known = names(old);
+    let mut new: Vec<_> = names(spec).into_iter().collect();
+    new.retain(|(name, _)| !known.contains_key(name));
+    new.sort_by_key(|(_, i)| *i);
+    for (name, i) in new {
+        let path = list.index(i);
+        let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
+        errors.push(FieldError::forbidden(&path.child("name"), detail));
+    }
+}
+
+/// Labels that a node must have may be added. What is validated here is then as it was.
+fn narrowed_selector(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    const FIELD: &[&str] = &["nodeSelector"];
+    let new = allowed.map(FIELD);
+    let mut labels = old.map(FIELD).into_iter().flatten();
+    if !labels.all(|(key, value)| new.is_some_and(|new| new.get(key) == Some(value))) {
+        let shown = as_internal("{}s", allowed.field(FIELD));
+        let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.push(FieldError::invalid(path, shown, detail));
+    }
+    copy_field(allowed, old, FIELD);
+}
+
+/// The same for what a node must satisfy.
+fn narrowed_affinity(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    const FIELD: &[&str] = &["affinity", "nodeAffinity"];
+    if allowed.field(FIELD) == old.field(FIELD) {
+        return;
+    }
+    let terms = ["affinity", "nodeAffinity", REQUIRED, "nodeSelectorTerms"];
+    let (new_terms, old_terms) = (allowed.list(&terms), old.list(&terms));
+    let required = path.child(REQUIRED);
+    let list = required.child("nodeSelectorTerms");
+    if !old_terms.is_empty() && new_terms.len() != old_terms.len() {
+        let shown = as_internal("[]core.NodeSelectorTerm", allowed.field(&terms));
+        let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errors.push(FieldError::invalid(&list, shown, detail));
+    } else {
+        for (i, (new, old)) in new_terms.iter().zip(old_terms).enumerate() {
+            if !has_only_additions(new, old) {
+                let shown = as_internal("core.NodeSelectorTerm", new);
+                let detail = "only additions are allowed (no mutations or deletions)";
+                errors.push(FieldError::invalid(&list.index(i), shown, detail));
+            }
+        }
+    }
+    copy_field(allowed, old, FIELD);
+    // A change that is validated leaves no trace.
+    let is_empty = allowed
+        .map(&["affinity"])
+        .is_some_and(|affinity| affinity.is_empty());
+    if is_empty && old.field(&["affinity"]).is_none() {
+        allowed.remove_field(&["affinity"]);
+    }
+}
+
+/// A term without conditions fits no node, so that any condition would widen it.
+fn has_only_additions(new: &Value, old: &Value) -> bool {
+    let lists = ["matchExpressions", "matchFields"];
+    if lists.iter().all(|list| old.list(&[list]).is_empty()) {
+        return lists.iter().all(|list| new.list(&[list]).is_empty());
+    }
+    lists
+        .iter()
+        .all(|list| new.list(&[list]).starts_with(old.list(&[list])))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn errors(new: &Value, old: &Value) -> Vec<String> {
+        let mut errors = Errors::new();
+        check(new, old, &mut errors);
+        errors
+            .iter()
+            .map(|error| format!("{}: {}", error.field, error.detail))
+            .collect()
+    }
+
+    #[test]
+    fn few_fields_change() {
+        let spec = |field: &str, value: Value| {
+            let mut spec = json!({"containers": [{"name": "a", "image": "i"}], "activeDeadlineSeconds": 5,
+                "tolerations": [{"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]});
+            spec[field] = value;
+            spec
+        };
+        let old = spec("hostname", json!("web"));
+        let with = |field: &str, value: Value| {
+            let mut new = old.clone();
+            new[field] = value;
+            errors(&new, &old)
+        };
+        let tolerate = |seconds: i64, key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        for (field, value, expect) in [
+            ("containers", json!([{"name": "a", "image": "j"}]), ""),
+            (
+                "containers",
+                json!([]),
+                "spec.containers: pod updates may not add or remove containers",
+            ),
+            ("activeDeadlineSeconds", json!(4), ""),
+            (
+                "activeDeadlineSeconds",
+                json!(6),
+                "spec.activeDeadlineSeconds: must be less than or equal to previous value",
+            ),
+            (
+                "tolerations",
+                json!([tolerate(9, "a"), tolerate(1, "b")]),
+                "",
+            ),
+            (
+                "tolerations",
+                json!([tolerate(1, "b")]),
+                "spec.tolerations: existing toleration can not be modified except its tolerationSeconds",
+            ),
+            (
+                "schedulingGates",
+                json!([{"name": "x"}]),
+                "spec.schedulingGates[0].name: only deletion is allowed, but found new scheduling gate 'x'",
+            ),
+            (
+                "hostname",
+                json!("db"),
+                "spec: pod updates may not change fields other than",
+            ),
+        ] {
+            let found = with(field, value.clone());
+            assert_eq!(
+                found.len(),
+                usize::from(!expect.is_empty()),
+                "{field} {value}: {found:?}"
+            );
+            assert!(
+                found.concat().starts_with(expect),
+                "{field} {value}: {found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_pod_that_waits_may_be_narrowed_down() {
+        let terms = |values: &[&str]| {
+            let expressions: Vec<Value> = values
+                .iter()
+                .map(|v| json!({"key": v, "operator": "Exists"}))
+                .collect();
+            json!({"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": expressions}]}}})
+        };
+        let spec = |selector: Value, affinity: Value| json!({"schedulingGates": [{"name": "g"}], "nodeSelector": selector, "affinity": affinity});
+        let old = spec(json!({"a": "1"}), terms(&["x"]));
+        for (new, expect) in [
+            (spec(json!({"a": "1", "b": "2"}), terms(&["x", "y"])), ""),
+            (
+                spec(json!({"a": "2"}), terms(&["x"])),
+                "spec.nodeSelector: only additions to spec.nodeSelector are allowed",
+            ),
+            (
+                spec(json!({"a": "1"}), terms(&["y", "x"])),
+                "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0]: only additions",
+            ),
+            (
+                spec(
+                    json!({"a": "1"}),
+                    json!({"podAffinity": {}, "nodeAffinity": terms(&["x"])["nodeAffinity"]}),
+                ),
+                "spec: pod updates may not change",
+            ),
+        ] {
+            let found = errors(&new, &old);
+            assert_eq!(
+                found.len(),
+                usize::from(!expect.is_empty()),
+                "{new}: {found:?}"
+            );
+            assert!(found.concat().starts_with(expect), "{new}: {found:?}");
+        }
+        let mut free = old.clone();
+        free.remove_field(&["affinity"]);
+        assert_eq!(errors(&old, &free), [""; 0]);
+    }
+}

@@ -1,0 +1,70 @@
+//! What the parts of a spec know of each other while they are checked.
+
+use std::collections::{BTreeSet, HashMap};
+
+use api_machinery::{FieldPath, ObjectExt};
+use serde_json::Value;
+
+/// The pod or the template whose spec is checked.
+pub(super) struct PodContext<'s> {
+    /// Where metadata and `spec` stand.
+    pub holder: &'s Value,
+    /// Templates are asked less: what is missing may still come when a pod is made.
+    pub is_pod: bool,
+    pub spec: &'s Value,
+    /// The spec that an update replaces.
+    pub old: Option<&'s Value>,
+    /// Volumes by name, as far as they are well-formed.
+    pub volumes: HashMap<&'s str, &'s Value>,
+    /// What `resourceClaims` calls its claims.
+    pub claims: BTreeSet<&'s str>,
+}
+
+impl<'s> PodContext<'s> {
+    pub fn of(holder: &'s Value, is_pod: bool, old: Option<&'s Value>) -> Self {
+        let spec = holder.field(&["spec"]).unwrap_or(&Value::Null);
+        let claims = spec.list(&["resourceClaims"]).iter();
+        let claims = claims.map(|claim| claim.text(&["name"]));
+        Self {
+            holder,
+            is_pod,
+            spec,
+            old: old.and_then(|old| old.field(&["spec"])),
+            volumes: HashMap::new(),
+            claims: claims.filter(|name| !name.is_empty()).collect(),
+        }
+    }
+
+    /// The pod's name; templates have none.
+    pub fn pod_name(&self) -> &'s str {
+        match self.is_pod {
+            true => self.holder.name(),
+            false => "",
+        }
+    }
+
+    /// How long containers may take to end, which bounds how long a hook may sleep.
+    pub fn grace_seconds(&self) -> i64 {
+        let seconds = self.spec.number(&["terminationGracePeriodSeconds"]);
+        seconds.unwrap_or_default()
+    }
+
+    /// Whether root in the containers is root on the node.
+    pub fn shares_users(&self) -> bool {
+        self.spec.field(&["hostUsers"]) != Some(&Value::Bool(false))
+    }
+}
+
+/// Every container with its path, in upstream's order.
+pub(crate) fn each_container<'s>(
+    spec: &'s Value,
+    path: &FieldPath<'_>,
+    mut visit: impl FnMut(&'s Value, &FieldPath<'_>),
+) {
+    for list in ["initContainers", "containers", "ephemeralContainers"] {
+        let path = path.child(list);
+        for (i, container) in spec.list(&[list]).iter().enumerate() {
+            visit(container, &path.index(i));
+        }
+    }
+}

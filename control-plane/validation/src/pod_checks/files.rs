@@ -1,0 +1,168 @@
+//! Volumes that hold files which the node writes: from keys of ConfigMaps and Secrets, from facts about the pod, tokens.
+
+use std::collections::HashSet;
+
+use api_machinery::{FieldError, FieldPath, ObjectExt};
+use serde_json::Value;
+
+use super::downward;
+use crate::checks::Errors;
+use crate::volume_sources::no_climbing;
+
+/// Seconds that a token must live at least,
+const TOKEN_SECONDS_MIN: i64 = 600;
+/// and at most.
+const TOKEN_SECONDS_MAX: i64 = 1 << 32;
+
+/// The files from the keys of one object.
+pub(super) fn keys(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    mode(source, "defaultMode", path, errors);
+    let list = path.child("items");
+    for (i, item) in source.list(&["items"]).iter().enumerate() {
+        key_to_path(item, &list.index(i), errors);
+    }
+}
+
+fn key_to_path(item: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    for field in ["key", "path"] {
+        if item.text(&[field]).is_empty() {
+            errors.push(FieldError::required(&path.child(field), ""));
+        }
+    }
+    not_reserved(item.text(&["path"]), &path.child("path"), errors);
+    mode(item, "mode", path, errors);
+}
+
+fn mode(source: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    let mode = source.number(&[field]);
+    if let Some(mode) = mode.filter(|mode| !(0..=0o777).contains(mode)) {
+        let detail = "must be a number between 0 and 0777 (octal), both inclusive";
+        errors.push(FieldError::invalid(&path.child(field), mode, detail));
+    }
+}
+
+/// A path below another one.
+pub(super) fn relative(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    if text.starts_with('/') {
+        errors.push(FieldError::invalid(path, text, "must be a relative path"));
+    }
+    no_climbing(text, path, errors);
+}
+
+/// A relative path that does not begin as the names by which the node swaps files.
+fn not_reserved(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    relative(text, path, errors);
+    if text.starts_with("..") && !text.starts_with("../") {
+        errors.push(FieldError::invalid(path, text, "must not start with '..'"));
+    }
+}
+
+/// Files with facts about the pod.
+pub(super) fn downward(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    mode(source, "defaultMode", path, errors);
+    for file in source.list(&["items"]) {
+        fact(file, path, errors);
+    }
+}
+
+/// One such file. Upstream's messages do not say which.
+fn fact(file: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let name = file.text(&["path"]);
+    if name.is_empty() {
+        errors.push(FieldError::required(&path.child("path"), ""));
+    }
+    not_reserved(name, &path.child("path"), errors);
+    let (field, resource) = (file.field(&["fieldRef"]), file.field(&["resourceFieldRef"]));
+    match (field, resource) {
+        (Some(field), resource) => {
+            let facts = downward::IN_FILES;
+            downward::field(field, facts, &path.child("fieldRef"), errors);
+            if resource.is_some() {
+                let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
+                errors.push(FieldError::invalid(path, "resource", detail));
+            }
+        }
+        (None, Some(resource)) => {
+            downward::resource(resource, true, &path.child("resourceFieldRef"), errors);
+        }
+        (None, None) => {
+            let detail = "one of fieldRef and resourceFieldRef is required";
+            errors.push(FieldError::required(path, detail));
+        }
+    }
+    mode(file, "mode", path, errors);
+}
+
+/// Files from several sources in one directory, where no two may have the same path.
+pub(super) fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    mode(source, "defaultMode", path, errors);
+    let mut paths = HashSet::new();
+    let list = path.child("sources");
+    for (i, source) in source.list(&["sources"]).iter().enumerate() {
+        let source_path = list.index(i);
+        for kind in ["secret", "configMap"] {
+            let Some(object) = source.field(&[kind]) else {
+                continue;
+            };
+            let object_path = source_path.child(kind);
+            let name = object.text(&["name"]);
+            if name.is_empty() {
+                errors.push(FieldError::required(&object_path.child("name"), ""));
+            }
+            let items_path = object_path.child("items");
+            for (j, item) in object.list(&["items"]).iter().enumerate() {
+                key_to_path(item, &items_path.index(j), errors);
+                unique(item.text(&["path"]), name, &mut paths, path, errors);
+            }
+        }
+        let facts_path = source_path.child("downwardAPI");
+        for file in source.list(&["downwardAPI", "items"]) {
+            fact(file, &facts_path, errors);
+            let name = file.text(&["path"]);
+            unique(name, name, &mut paths, path, errors);
+        }
+        if let Some(token) = source.field(&["serviceAccountToken"]) {
+            let token_path = source_path.child("serviceAccountToken");
+            self::token(token, &token_path, path, errors);
+        }
+        let sources = source.as_object().into_iter().flatten();
+        if sources.filter(|(_, value)| !value.is_null()).count() > 1 {
+            let detail = "may not specify more than 1 volume type per source";
+            errors.push(FieldError::forbidden(&source_path, detail));
+        }
+    }
+}
+
+/// `shown` is what the message names: the object that the file comes from, or the file.
+fn unique<'s>(
+    name: &'s str,
+    shown: &str,
+    paths: &mut HashSet<&'s str>,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    if !name.is_empty() && !paths.insert(name) {
+        let detail = "conflicting duplicate paths";
+        errors.push(FieldError::invalid(path, shown, detail));
+    }
+}
+
+/// A token's `path` is reported at the volume's.
+fn token(token: &Value, path: &FieldPath<'_>, volume: &FieldPath<'_>, errors: &mut Errors) {
+    let seconds = token.number(&["expirationSeconds"]).unwrap_or_default();
+    let detail = if seconds < TOKEN_SECONDS_MIN {
+        "may not specify a duration less than 10 minutes"
+    } else if seconds > TOKEN_SECONDS_MAX {
+        "may not specify a duration larger than 2^32 seconds"
+    } else {
+        ""
+    };
+    if !detail.is_empty() {
+        let path = path.child("expirationSeconds");
+        errors.push(FieldError::invalid(&path, seconds, detail));
+    }
+    match token.text(&["path"]) {
+        "" => errors.push(FieldError::required(&volume.child("path"), "")),
+        name => not_reserved(name, &volume.child("path"), errors),
+    }
+}

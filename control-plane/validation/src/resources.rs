@@ -1,0 +1,233 @@
+//! The names of resources, and what amounts of them may be: for containers, nodes, limits and quotas.
+//!
+//! Upstream: `pkg/apis/core/validation/validation.go`.
+
+use api_machinery::{FieldError, FieldPath, Quantity, qualified_name_errors};
+use serde_json::{Map, Value};
+
+use super::checks::{Errors, invalid_each};
+
+/// What a container may ask for under a name without a domain, besides huge pages.
+const OF_CONTAINERS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+/// What is counted, not measured.
+const COUNTED: [&str; 9] = [
+    "configmaps",
+    "persistentvolumeclaims",
+    "pods",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
+/// What a quota can limit besides, and requests and limits of [`OF_CONTAINERS`].
+const REQUESTED_STORAGE: &str = "requests.storage";
+const HUGE_PAGES: &str = "hugepages-";
+const REQUESTS: &str = "requests.";
+
+pub(super) fn is_huge_pages(name: &str) -> bool {
+    name.starts_with(HUGE_PAGES)
+}
+
+/// Whether a quota knows a resource under this name without a domain.
+pub(super) fn is_quota_resource(name: &str) -> bool {
+    let of_containers = ["", REQUESTS, "limits."].iter().any(|prefix| {
+        let rest = name.strip_prefix(prefix);
+        rest.is_some_and(|rest| OF_CONTAINERS.contains(&rest))
+    });
+    let huge_pages = name.strip_prefix(REQUESTS).unwrap_or(name);
+    of_containers
+        || COUNTED.contains(&name)
+        || name == REQUESTED_STORAGE
+        || is_huge_pages(huge_pages)
+}
+
+fn is_standard(name: &str) -> bool {
+    name == "storage" || is_quota_resource(name)
+}
+
+/// Whether Kubernetes itself knows the resource; others come from device plugins and the like.
+pub(super) fn is_native(name: &str) -> bool {
+    !name.contains('/') || name.contains("kubernetes.io/")
+}
+
+/// Whether somebody else than Kubernetes provides the resource.
+pub(super) fn is_extended(name: &str) -> bool {
+    !is_native(name)
+        && !name.starts_with(REQUESTS)
+        && qualified_name_errors(&format!("{REQUESTS}{name}")).is_empty()
+}
+
+/// Whether all containers may have limits that are more than there is.
+pub(super) fn may_overcommit(name: &str) -> bool {
+    is_native(name) && !is_huge_pages(name)
+}
+
+/// A resource's name. Returns whether it is one.
+pub(super) fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
+    let wrong = qualified_name_errors(name);
+    if !wrong.is_empty() {
+        invalid_each(path, name, wrong, errors);
+        return false;
+    }
+    let is_known = name.contains('/') || is_standard(name);
+    if !is_known {
+        let detail = "must be a standard resource type or fully qualified";
+        errors.push(FieldError::invalid(path, name, detail));
+    }
+    is_known
+}
+
+/// The name of a resource that a container can ask for.
+pub(super) fn container_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+    resource_name(name, path, errors);
+    let detail = if name.contains('/') {
+        if is_native(name) || is_extended(name) {
+            return;
+        }
+        "doesn't follow extended resource name standard"
+    } else {
+        if OF_CONTAINERS.contains(&name) || is_huge_pages(name) {
+            return;
+        }
+        "must be a standard resource for containers"
+    };
+    errors.push(FieldError::invalid(path, name, detail));
+}
+
+/// The amount in a value; decoding has seen to it that there is one.
+pub(super) fn amount(value: &Value) -> Option<Quantity> {
+    Quantity::parse(value.as_str()?).ok()
+}
+
+/// An amount of a resource: not negative, and whole where the resource is counted.
+pub(super) fn resource_amount(
+    name: &str,
+    value: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    let Some(amount) = amount(value) else { return };
+    let mut reject = |why: &str| errors.push(FieldError::invalid(path, amount.to_string(), why));
+    if amount.sign() < 0 {
+        reject("must be greater than or equal to 0");
+    }
+    if (COUNTED.contains(&name) || is_extended(name)) && amount.milli_value() % 1000 != 0 {
+        reject("must be an integer");
+    }
+}
+
+/// Why an amount of huge pages cannot be had: it must be so many whole pages.
+pub(super) fn huge_pages_error(name: &str, amount: Quantity) -> Option<String> {
+    let page = Quantity::parse(name.strip_prefix(HUGE_PAGES)?).ok();
+    let page = page.filter(|page| page.sign() > 0 && page.milli_value() % 1000 == 0);
+    let is_whole = page.is_some_and(|page| amount.value() % page.value() == 0);
+    (!is_whole).then(|| format!("{amount} is not positive integer multiple of {name}"))
+}
+
+/// The amounts that a container may have at most, or asks for. Each must be one that can be had.
+pub(super) fn container_amounts(
+    amounts: Option<&Map<String, Value>>,
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    for (name, value) in amounts.into_iter().flatten() {
+        let path = path.key(name);
+        container_resource_name(name, &path, errors);
+        resource_amount(name, value, &path, errors);
+        if let Some(amount) = amount(value)
+            && let Some(why) = huge_pages_error(name, amount)
+        {
+            errors.push(FieldError::invalid(&path, amount.to_string(), why));
+        }
+    }
+}
+
+/// Huge pages alone are no request: a container needs processors or memory, too. `amounts` are its limits and requests.
+pub(super) fn huge_pages_alone(
+    amounts: &[Option<&Map<String, Value>>],
+    path: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    let has = |expected: fn(&str) -> bool| {
+        let mut names = amounts.iter().flatten().flat_map(|amounts| amounts.keys());
+        names.any(|name| expected(name))
+    };
+    if has(is_huge_pages) && !has(|name| matches!(name, "cpu" | "memory")) {
+        errors.push(FieldError::forbidden(
+            path,
+            "HugePages require cpu or memory",
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn texts(check: impl Fn(&mut Errors)) -> Vec<String> {
+        let mut errors = Errors::new();
+        check(&mut errors);
+        errors.iter().map(|error| error.detail.clone()).collect()
+    }
+
+    #[test]
+    fn names_are_known_or_have_a_domain() {
+        const STANDARD: &str = "must be a standard resource type or fully qualified";
+        const CONTAINER: &str = "must be a standard resource for containers";
+        const EXTENDED: &str = "doesn't follow extended resource name standard";
+        for (name, any, of_container) in [
+            ("cpu", "", ""),
+            ("hugepages-2Mi", "", ""),
+            ("requests.hugepages-2Mi", "", CONTAINER),
+            ("limits.memory", "", CONTAINER),
+            ("pods", "", CONTAINER),
+            ("storage", "", CONTAINER),
+            ("gpu", STANDARD, CONTAINER),
+            ("example.com/gpu", "", ""),
+            ("kubernetes.io/gpu", "", ""),
+            ("requests.example.com/gpu", "", EXTENDED),
+        ] {
+            let path = FieldPath::root("x");
+            let found = texts(|errors| {
+                resource_name(name, &path, errors);
+            });
+            assert_eq!(found.concat(), any, "{name}");
+            let found = texts(|errors| container_resource_name(name, &path, errors));
+            assert_eq!(found.concat(), format!("{any}{of_container}"), "{name}");
+        }
+    }
+
+    #[test]
+    fn amounts_can_be_had() {
+        const NOT_AN_INTEGER: &str = "must be an integer";
+        for (name, amount, expected) in [
+            ("cpu", "500m", ""),
+            ("cpu", "-1", "must be greater than or equal to 0"),
+            ("pods", "500m", NOT_AN_INTEGER),
+            ("example.com/gpu", "1500m", NOT_AN_INTEGER),
+            ("hugepages-2Mi", "4Mi", ""),
+            (
+                "hugepages-2Mi",
+                "3Mi",
+                "3Mi is not positive integer multiple of hugepages-2Mi",
+            ),
+        ] {
+            let amounts = json!({name: amount});
+            let path = FieldPath::root("x");
+            let found = texts(|errors| {
+                resource_amount(name, &amounts[name], &path, errors);
+                let why = Quantity::parse(amount)
+                    .ok()
+                    .and_then(|a| huge_pages_error(name, a));
+                errors.extend(why.map(|why| FieldError::invalid(&path, name, why)));
+            });
+            assert_eq!(found.concat(), expected, "{name} {amount}");
+            let alone = texts(|errors| huge_pages_alone(&[amounts.as_object()], &path, errors));
+            assert_eq!(alone.len(), usize::from(is_huge_pages(name)), "{name}");
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! Stateful sets.
+//!
+//! Upstream: `pkg/registry/apps/statefulset`.
+
+use api_machinery::{
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, dns_label_errors,
+};
+use serde_json::{Map, Value, json};
+
+use super::checks::{Errors, invalid_each, not_negative};
+use super::int_or_percent::IntOrPercent;
+use super::values::{each, fill, fill_text, get_mut, map_in};
+use super::workload_checks as workload;
+use super::{RestStrategy, claim_checks, pod_defaults};
+
+/// What may change of the spec.
+const MUTABLE_FIELDS: [&str; 7] = [
+    "replicas",
+    "template",
+    "updateStrategy",
+    "minReadySeconds",
+    "ordinals",
+    "revisionHistoryLimit",
+    "persistentVolumeClaimRetentionPolicy",
+];
+const COUNTS: [&str; 7] = [
+    "replicas",
+    "readyReplicas",
+    "currentReplicas",
+    "updatedReplicas",
+    "availableReplicas",
+    "observedGeneration",
+    "collisionCount",
+];
+const PARTS: [&str; 4] = [
+    "readyReplicas",
+    "currentReplicas",
+    "updatedReplicas",
+    "availableReplicas",
+];
+/// Belongs to a feature that is off by default.
+const MAX_UNAVAILABLE: [&str; 4] = ["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"];
+
+pub(super) struct StatefulSet;
+
+impl RestStrategy for StatefulSet {
+    fn default(&self, object: &mut Value) {
+        if let Some(spec) = get_mut(object, &["spec"]) {
+            fill_text(spec, "podManagementPolicy", "OrderedReady");
+            update_strategy(spec);
+            if let Some(policy) = map_in(spec, "persistentVolumeClaimRetentionPolicy") {
+                fill_text(policy, "whenDeleted", "Retain");
+                fill_text(policy, "whenScaled", "Retain");
+            }
+            fill(spec, "replicas", 1);
+            fill(spec, "revisionHistoryLimit", 10);
+            for claim in each(spec, "volumeClaimTemplates") {
+                fill(claim, "apiVersion", "v1");
+                fill(claim, "kind", "PersistentVolumeClaim");
+                super::persistent_volume_claim::claim_defaults(claim);
+            }
+        }
+        pod_defaults::template(object, &["spec", "template"]);
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        object.set(&["status"], json!({"replicas": 0, "availableReplicas": 0}));
+        object.remove_field(&MAX_UNAVAILABLE);
+        workload::prepare_template(object, None);
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        if old.field(&MAX_UNAVAILABLE).is_none() {
+            object.remove_field(&MAX_UNAVAILABLE);
+        }
+        workload::prepare_template(object, Some(old));
+    }
+
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
+        let path = FieldPath::root("spec");
+        strategies(spec, &path, errors);
+        let claims = path.child("volumeClaimTemplates");
+        for (i, claim) in spec.list(&["volumeClaimTemplates"]).iter().enumerate() {
+            let claim = claim.field(&["spec"]).unwrap_or(&Value::Null);
+            claim_checks::claim_spec(claim, &claims.index(i).child("spec"), errors);
+        }
+        numbers(spec, &path, errors);
+        let service = spec.text(&["serviceName"]);
+        if !service.is_empty() {
+            let messages = dns_label_errors(service);
+            invalid_each(&path.child("serviceName"), service, messages, errors);
+        }
+        pods(spec, None, &path, errors);
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
+        let path = FieldPath::root("spec");
+        strategies(spec, &path, errors);
+        numbers(spec, &path, errors);
+        pods(spec, old.field(&["spec"]), &path, errors);
+        let fixed = |object: &Value| {
+            let mut spec = object.map(&["spec"]).cloned().unwrap_or_default();
+            spec.retain(|field, _| !MUTABLE_FIELDS.contains(&field.as_str()));
+            spec
+        };
+        if fixed(object) != fixed(old) {
+            let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
+                          'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and \
+                          'minReadySeconds' are forbidden";
+            errors.push(FieldError::forbidden(&path, detail));
+        }
+    }
+
+    fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
+        workload::counts(object, &COUNTS, errors);
+        workload::parts(object, &PARTS, "status.readyReplicas", errors);
+        workload::collisions(object, old, errors);
+    }
+
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut warnings = workload::template_warnings(object, old);
+        let path = FieldPath::root("spec");
+        let claims = path.child("volumeClaimTemplates");
+        for (i, claim) in object
+            .list(&["spec", "volumeClaimTemplates"])
+            .iter()
+            .enumerate()
+        {
+            let claim = claim.field(&["spec"]).unwrap_or(&Value::Null);
+            let path = claims.index(i);
+            // Upstream's path for updates has a step more.
+            let path = match old {
+                None => path,
+                Some(_) => path.child("Spec"),
+            };
+            warnings.extend(claim_checks::claim_spec_warnings(claim, &path));
+        }
+        let kept = object.number(&["spec", "revisionHistoryLimit"]);
+        if kept.is_some_and(|kept| kept < 0) {
+            let warning = "spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is \
+                           recommended";
+            warnings.push(warning.to_owned());
+        }
+        warnings
+    }
+}
+
+fn update_strategy(spec: &mut Value) {
+    let Some(strategy) = map_in(spec, "updateStrategy") else {
+        return;
+    };
+    if strategy.text(&["type"]).is_empty() {
+        fill_text(strategy, "type", "RollingUpdate");
+        fill(strategy, "rollingUpdate", Map::new());
+    }
+    if strategy.text(&["type"]) == "RollingUpdate"
+        && let Some(rolling) = get_mut(strategy, &["rollingUpdate"])
+    {
+        fill(rolling, "partition", 0);
+    }
+}
+
+/// How pods are started and replaced, and what becomes of their claims.
+fn strategies(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let policy = spec.text(&["podManagementPolicy"]);
+    if !matches!(policy, "OrderedReady" | "Parallel") {
+        let path = path.child("podManagementPolicy");
+        let detail = "must be 'OrderedReady' or 'Parallel'";
+        errors.push(FieldError::invalid(&path, policy, detail));
+    }
+    strategy(spec, &path.child("updateStrategy"), errors);
+    let retention = path.child("persistentVolumeClaimRetentionPolicy");
+    if let Some(policy) = spec.field(&["persistentVolumeClaimRetentionPolicy"]) {
+        for field in ["whenDeleted", "whenScaled"] {
+            super::checks::one_of(policy, field, &["Retain", "Delete"], &retention, errors);
+        }
+    }
+}
+
+fn numbers(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    not_negative(spec, "replicas", path, errors);
+    not_negative(spec, "minReadySeconds", path, errors);
+    if let Some(ordinals) = spec.field(&["ordinals"]) {
+        not_negative(ordinals, "start", &path.child("ordinals"), errors);
+    }
+}
+
+fn pods(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
+    let Some(selector) = workload::selector(spec, "statefulset", "", path, errors) else {
+        return;
+    };
+    workload::template_selected(spec, |labels| selector.matches(&labels), path, errors);
+    let before = errors.len();
+    let old = old.map(as_pods_are_made);
+    let spec = as_pods_are_made(spec);
+    workload::template(&spec, old.as_ref(), "StatefulSet", path, errors);
+    // Upstream looks at the template's metadata twice.
+    let of_metadata = |error: &&FieldError| {
+        ["labels", "annotations"].iter().any(|part| {
+            let field = error.field.strip_prefix("spec.template.");
+            field.is_some_and(|field| field.starts_with(part))
+        })
+    };
+    let again: Vec<FieldError> = errors[before..]
+        .iter()
+        .filter(of_metadata)
+        .cloned()
+        .collect();
+    errors.extend(again);
+}
+
+fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let Some(strategy) = spec.field(&["updateStrategy"]) else {
+        return;
+    };
+    let rolling = strategy.field(&["rollingUpdate"]);
+    let rolling_path = path.child("rollingUpdate");
+    match (strategy.text(&["type"]), rolling) {
+        ("OnDelete", Some(rolling)) => {
+            let shown = as_internal("apps.RollingUpdateStatefulSetStrategy", rolling);
+            let detail = "only allowed for updateStrategy 'RollingUpdate'";
+            errors.push(FieldError::invalid(&rolling_path, shown, detail));
+        }
+        ("RollingUpdate", Some(rolling)) => {
+            not_negative(rolling, "partition", &rolling_path, errors);
+            if let Some(value) = rolling.field(&["maxUnavailable"]) {
+                let path = rolling_path.child("maxUnavailable");
+                let amount =
+                    IntOrPercent::checked(rolling, "maxUnavailable", &rolling_path, errors);
+                if amount.is_zero() {
+                    errors.push(FieldError::invalid(&path, value, "cannot be 0"));
+                }
+                amount.at_most_all(&path, errors);
+            }
+        }
+        ("OnDelete" | "RollingUpdate", None) => {}
+        _ => {
+            let shown = as_internal("apps.StatefulSetUpdateStrategy", strategy);
+            let detail = "must be 'RollingUpdate' or 'OnDelete'";
+            errors.push(FieldError::invalid(path, shown, detail));
+        }
+    }
+}
+
+/// The spec as it counts for pods: with a volume for every claim template, so that mounts of them are found, and without
+/// the host names that each pod gets from the set.
+fn as_pods_are_made(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    let claims = spec.list(&["volumeClaimTemplates"]).iter();
+    let claims: Vec<String> = claims.map(|claim| claim.name().to_owned()).collect();
+    let Some(pod) = get_mut(&mut spec, &["template", "spec"]) else {
+        return spec;
+    };
+    for field in ["subdomain", "hostname"] {
+        pod.remove_field(&[field]);
+    }
+    if claims.is_empty() {
+        return spec;
+    }
+    let own = pod.list(&["volumes"]).iter();
+    let own = own.filter(|volume| !claims.iter().any(|c| c == volume.text(&["name"])));
+    let made = claims
+        .iter()
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let volumes: Vec<Value> = made.chain(own.cloned()).collect();
+    pod.set(&["volumes"], volumes);
+    spec
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::{created, stored, updated};
+
+    fn set(extra: Value) -> Value {
+        let mut object = json!({"metadata": {"name": "x"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "serviceName": "s",
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {
+                "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}],
+            "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "i",
+                "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}}}});
+        for (key, value) in extra.as_object().expect("a map") {
+            object["spec"][key] = value.clone();
+        }
+        object
+    }
+
+    #[test]
+    fn most_of_the_spec_is_fixed() {
+        assert_eq!(created(&StatefulSet, set(json!({}))), [""; 0]);
+        assert_eq!(
+            updated(&StatefulSet, set(json!({"replicas": 3})), &set(json!({}))),
+            [""; 0]
+        );
+        let errors = updated(
+            &StatefulSet,
+            set(json!({"serviceName": "t"})),
+            &set(json!({})),
+        );
+        assert!(
+            errors[0]
+                .starts_with("spec: Forbidden: updates to statefulset spec for fields other than"),
+            "{errors:?}"
+        );
+        assert_eq!(
+            created(&StatefulSet, set(json!({"podManagementPolicy": "x"}))),
+            [
+                "spec.podManagementPolicy: Invalid value: \"x\": must be 'OrderedReady' or 'Parallel'"
+            ]
+        );
+    }
+
+    #[test]
+    fn negative_histories_are_kept_whole() {
+        let object = stored(&StatefulSet, set(json!({"revisionHistoryLimit": -1})));
+        assert_eq!(created(&StatefulSet, object.clone()), [""; 0]);
+        assert_eq!(StatefulSet.warnings(&object, None).len(), 1);
+    }
+
+    #[test]
+    fn fields_of_features_that_are_off_go_unless_they_were_there() {
+        let strategy = json!({"rollingUpdate": {"maxUnavailable": 2}});
+        let mut object = stored(&StatefulSet, set(json!({"updateStrategy": strategy})));
+        assert_eq!(object.field(&MAX_UNAVAILABLE), None);
+        object.set(&MAX_UNAVAILABLE, 2);
+        let old = object.clone();
+        StatefulSet.prepare_update(&mut object, &old);
+        assert_eq!(object.number(&MAX_UNAVAILABLE), Some(2));
+    }
+
+    #[test]
+    fn errors_in_metadata_of_templates_are_reported_twice() {
+        let mut object = set(json!({}));
+        object["spec"]["template"]["metadata"]["labels"]["c"] = "Not valid!".into();
+        let errors = created(&StatefulSet, object);
+        assert_eq!(errors.len(), 2, "{errors:?}");
+        assert_eq!(errors[0], errors[1]);
+    }
+}

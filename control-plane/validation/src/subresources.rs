@@ -1,0 +1,235 @@
+//! Subresources through which clients change a part of an object: one row and one small file of rules each.
+//!
+//! A row lists the fields that are the client's to change. All else stays as it was, whatever the client sends, so that a
+//! right to a subresource is a right to those fields. `status` has no row: every kind has it, and its rules are the
+//! kind's own; which metadata it changes is a column of the strategies.
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
+use serde_json::Value;
+
+use super::checks::Errors;
+use super::values::get_mut;
+use super::{certificate_signing_request, ephemeral_containers, namespace, resize};
+
+/// All metadata that clients could change.
+pub(crate) const METADATA: &[&str] = &["annotations", "finalizers", "labels", "ownerReferences"];
+
+/// Stands for every element of a list in the path of a field.
+const EACH: &str = "*";
+
+/// What is particular to a part of an object.
+pub trait SubresourceStrategy: Send + Sync {
+    /// Sets what is the server's own. All beyond the part is the old one already.
+    fn prepare(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
+
+    fn validate(&self, object: &Value, old: &Value, errors: &mut Errors);
+}
+
+/// What clients change through one subresource.
+pub struct SubresourceUpdate {
+    group: &'static str,
+    plural: &'static str,
+    subresource: &'static str,
+    fields: &'static [&'static [&'static str]],
+    /// Metadata that stays as well.
+    keeps: &'static [&'static str],
+    pub strategy: &'static dyn SubresourceStrategy,
+}
+
+const TABLE: &[SubresourceUpdate] = &[
+    SubresourceUpdate {
+        group: "",
+        plural: "namespaces",
+        subresource: "finalize",
+        fields: &[&["spec", "finalizers"]],
+        keeps: &[],
+        strategy: &namespace::Finalize,
+    },
+    SubresourceUpdate {
+        group: "",
+        plural: "pods",
+        subresource: "ephemeralcontainers",
+        fields: &[&["spec", "ephemeralContainers"]],
+        keeps: METADATA,
+        strategy: &ephemeral_containers::EphemeralContainers,
+    },
+    SubresourceUpdate {
+        group: "",
+        plural: "pods",
+        subresource: "resize",
+        fields: &[
+            &["spec", "containers", EACH, "resources"],
+            &["spec", "containers", EACH, "resizePolicy"],
+            &["spec", "initContainers", EACH, "resources"],
+            &["spec", "initContainers", EACH, "resizePolicy"],
+            &["spec", "resources"],
+        ],
+        keeps: METADATA,
+        strategy: &resize::Resize,
+    },
+    SubresourceUpdate {
+        group: "certificates.k8s.io",
+        plural: "certificatesigningrequests",
+        subresource: "approval",
+        fields: &[&["status", "conditions"]],
+        keeps: &[],
+        strategy: &certificate_signing_request::Approval,
+    },
+];
+
+/// The part that a subresource changes.
+pub fn subresource_update_for(
+    group: &str,
+    plural: &str,
+    subresource: &str,
+) -> Option<&'static SubresourceUpdate> {
+    let named = |part: &&SubresourceUpdate| {
+        part.group == group && part.plural == plural && part.subresource == subresource
+    };
+    TABLE.iter().find(named)
+}
+
+impl SubresourceUpdate {
+    /// The old object with what the client may change of it.
+    pub fn of(&self, requested: &Value, old: &Value, errors: &mut Errors) -> Value {
+        let mut object = with_fields(requested, old, &[], self.keeps);
+        let mut lists: Vec<(&[&str], bool)> = Vec::new();
+        for path in self.fields {
+            let Some(at) = path.iter().position(|step| *step == EACH) else {
+                copy_field(&mut object, requested, path);
+                continue;
+            };
+            let (list, field) = (&path[..at], &path[at + 1..]);
+            let known = lists.iter().find(|(known, _)| *known == list);
+            let alike = known.map(|(_, alike)| *alike).unwrap_or_else(|| {
+                let alike = self.same_elements(list, requested, old, errors);
+                lists.push((list, alike));
+                alike
+            });
+            let elements = get_mut(&mut object, list).and_then(Value::as_array_mut);
+            if alike && let Some(elements) = elements {
+                for (element, requested) in elements.iter_mut().zip(requested.list(list)) {
+                    copy_field(element, requested, field);
+                }
+            }
+        }
+        object
+    }
+
+    /// Whether a list has the elements that it had, in their order; only then parts of them can be distinguished.
+    fn same_elements(
+        &self,
+        list: &[&str],
+        requested: &Value,
+        old: &Value,
+        errors: &mut Errors,
+    ) -> bool {
+        let (new, old) = (requested.list(list), old.list(list));
+        let (name, path) = (list.last().copied().unwrap_or_default(), list.join("."));
+        let path = FieldPath::root(&path);
+        let reject = |path: &FieldPath<'_>, what: &str| {
+            let detail = format!("{name} may not be {what} on {}", self.subresource);
+            FieldError::forbidden(path, detail)
+        };
+        if new.len() != old.len() {
+            errors.push(reject(&path, "added or removed"));
+            return false;
+        }
+        let before = errors.len();
+        for (i, (new, old)) in new.iter().zip(old).enumerate() {
+            if new.text(&["name"]) != old.text(&["name"]) {
+                errors.push(reject(&path.index(i).child("name"), "renamed or reordered"));
+            }
+        }
+        errors.len() == before
+    }
+}
+
+/// The old object with some fields and the metadata of another, except for the metadata that stays.
+pub fn with_fields(requested: &Value, old: &Value, fields: &[&[&str]], keeps: &[&str]) -> Value {
+    let mut object = old.clone();
+    copy_field(&mut object, requested, &["metadata"]);
+    for field in keeps {
+        copy_field(&mut object, old, &["metadata", field]);
+    }
+    for path in fields {
+        copy_field(&mut object, requested, path);
+    }
+    object
+}
+
+/// Gives a field the value, or the absence, that it has in another object.
+pub fn copy_field(object: &mut Value, from: &Value, path: &[&str]) {
+    match from.field(path) {
+        Some(value) => object.set(path, value.clone()),
+        None => drop(object.remove_field(path)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_machinery::KindTable;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_row_names_a_subresource_that_shows_its_object() {
+        let kinds = KindTable::builtin();
+        for part in TABLE {
+            let kind = kinds
+                .group_resource(part.group, part.plural)
+                .expect(part.plural);
+            let row = kind.subresource(part.subresource).expect(part.subresource);
+            assert_eq!(row.kind, kind.kind, "{}", part.subresource);
+        }
+    }
+
+    #[test]
+    fn what_is_not_listed_stays() {
+        let pod = |image: &str, cpu: &str, label: &str| {
+            json!({"metadata": {"name": "p", "labels": {"a": label}}, "status": {"phase": label},
+                "spec": {"nodeName": label, "containers": [{"name": "c", "image": image, "resources": {"limits": {"cpu": cpu}}}]}})
+        };
+        let resize = subresource_update_for("", "pods", "resize").expect("a row");
+        let mut errors = Errors::new();
+        let changed = resize.of(
+            &pod("new", "2", "new"),
+            &pod("old", "1", "old"),
+            &mut errors,
+        );
+        assert_eq!((changed, errors.len()), (pod("old", "2", "old"), 0));
+    }
+
+    #[test]
+    fn elements_are_distinguished_by_their_order() {
+        let pod = |names: &[&str]| {
+            let containers: Vec<Value> = names
+                .iter()
+                .map(|name| json!({"name": name, "resources": {"a": names.len()}}))
+                .collect();
+            json!({"spec": {"containers": containers}})
+        };
+        let resize = subresource_update_for("", "pods", "resize").expect("a row");
+        for (requested, expect) in [
+            (
+                pod(&["b", "a"]),
+                vec![
+                    "spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize",
+                    "spec.containers[1].name: Forbidden: containers may not be renamed or reordered on resize",
+                ],
+            ),
+            (
+                pod(&["a"]),
+                vec![
+                    "spec.containers: Forbidden: containers may not be added or removed on resize",
+                ],
+            ),
+        ] {
+            let (old, mut errors) = (pod(&["a", "b"]), Errors::new());
+            assert_eq!(resize.of(&requested, &old, &mut errors), old);
+            let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            assert_eq!(texts, expect);
+        }
+    }
+}
