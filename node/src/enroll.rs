@@ -78,13 +78,13 @@ pub enum EnrollError {
     NoToken,
     /// The directory holds another node's certificates.
     #[error(
-        "{} belongs to the node {found:?}, not {wanted:?}: use that --node-name, or remove the directory and give a token",
+        "{} belongs to the node {found:?}, not {expected:?}: use that --node-name, or remove the directory and give a token",
         directory.display()
     )]
     OtherNode {
         directory: PathBuf,
         found: String,
-        wanted: String,
+        expected: String,
     },
     /// The server cannot be asked.
     #[error("{server} does not respond: {message}")]
@@ -109,13 +109,13 @@ pub enum EnrollError {
     Clock,
     /// The server is not of the cluster that the token is for.
     #[error(
-        "{server} is not of the cluster that the token belongs to: its CA has the hash {found}, the token says {wanted}; \
+        "{server} is not of the cluster that the token belongs to: its CA has the hash {found}, the token says {expected}; \
          nothing secret was sent"
     )]
     WrongCa {
         server: String,
         found: String,
-        wanted: String,
+        expected: String,
     },
     /// The cluster's CA was changed while the node was off, from the first step to the last: neither trusts the other now.
     #[error(
@@ -203,7 +203,7 @@ async fn enroll_node(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
         return Err(EnrollError::OtherNode {
             directory,
             found: certificate.node_name(),
-            wanted: enrolled.config.node_name,
+            expected: enrolled.config.node_name,
         });
     }
     enrolled.ensure_serving()?;
@@ -248,8 +248,12 @@ impl Enrolled {
     /// The API servers that are known: that of the configuration, then those that the cluster named last.
     pub fn servers(&self) -> Vec<String> {
         let mut servers = vec![self.config.server.clone()];
-        let kept = known_servers::read(&self.servers_file());
-        servers.extend(kept.into_iter().filter(|kept| *kept != self.config.server));
+        let saved = known_servers::read(&self.servers_file());
+        servers.extend(
+            saved
+                .into_iter()
+                .filter(|saved| *saved != self.config.server),
+        );
         servers
     }
 

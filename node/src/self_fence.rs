@@ -35,18 +35,18 @@ impl Contact {
         Contact(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// A renewal that was asked for at `asked` has succeeded.
-    pub(crate) fn made(&self, asked: Instant) {
-        *self.0.lock() = asked;
+    /// A renewal that was asked for at `requested_at` has succeeded.
+    pub(crate) fn made(&self, requested_at: Instant) {
+        *self.0.lock() = requested_at;
     }
 
-    /// The Lease is refused, but the Node could be read at `asked`. Until the cluster marks it unreachable, nobody takes its pods.
-    pub(crate) fn read_node(&self, node: &Node, asked: Instant) {
+    /// The Lease is refused, but the Node could be read at `requested_at`. Until the cluster marks it unreachable, nobody takes its pods.
+    pub(crate) fn read_node(&self, node: &Node, requested_at: Instant) {
         let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
         let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
         let is_lost = taints.any(|taint| taint.key == UNREACHABLE)
             || conditions.any(|c| c.type_ == "Ready" && c.status == "Unknown");
-        if let Some(at) = asked.checked_sub(MARGIN).filter(|_| !is_lost) {
+        if let Some(at) = requested_at.checked_sub(MARGIN).filter(|_| !is_lost) {
             let mut last = self.0.lock();
             *last = at.max(*last);
         }
@@ -133,8 +133,8 @@ mod tests {
     fn contact_puts_the_end_off() {
         let contact = Contact::new();
         let silent = |seconds| {
-            let asked = Instant::now().checked_sub(Duration::from_secs(seconds));
-            contact.made(asked.expect("the machine has run for longer"));
+            let requested_at = Instant::now().checked_sub(Duration::from_secs(seconds));
+            contact.made(requested_at.expect("the machine has run for longer"));
         };
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
         let left = |pod: &Pod| {

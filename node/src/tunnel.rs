@@ -64,18 +64,18 @@ impl OpenError {
 /// Keeps one tunnel to each of the `servers`, until `stop`.
 pub(crate) async fn run(shared: Arc<Shared>, servers: Servers, stop: CancellationToken) {
     let mut changes = servers.changes();
-    let mut kept = HashMap::new();
+    let mut tunnels = HashMap::new();
     // Polled here, so that whoever supervises this task sees their panics too.
     let mut running = FuturesUnordered::new();
     loop {
         let urls = servers.urls();
-        kept.retain(|url, _| urls.contains(url));
+        tunnels.retain(|url, _| urls.contains(url));
         for url in urls {
-            kept.entry(url).or_insert_with_key(|url| {
-                let wanted = CancellationToken::new();
-                let run = run_one(shared.clone(), url.clone(), wanted.clone(), stop.clone());
+            tunnels.entry(url).or_insert_with_key(|url| {
+                let unlisted = CancellationToken::new();
+                let run = run_one(shared.clone(), url.clone(), unlisted.clone(), stop.clone());
                 running.push(run);
-                wanted.drop_guard()
+                unlisted.drop_guard()
             });
         }
         tokio::select! {
@@ -86,15 +86,15 @@ pub(crate) async fn run(shared: Arc<Shared>, servers: Servers, stop: Cancellatio
     }
 }
 
-/// Opens a tunnel to one server again and again, as long as it is `wanted`. An open one is left to the master.
+/// Opens a tunnel to one server again and again, until `unlisted` is cancelled. An open one is left to the master.
 async fn run_one(
     shared: Arc<Shared>,
     url: String,
-    wanted: CancellationToken,
+    unlisted: CancellationToken,
     stop: CancellationToken,
 ) {
     let mut wait = MIN_BACKOFF;
-    while !wanted.is_cancelled() {
+    while !unlisted.is_cancelled() {
         let opened = timeout(OPEN_TIMEOUT, open(&shared.config, &url)).await;
         let pause = match opened.unwrap_or_else(|late| Err(OpenError::unreachable(late))) {
             Ok(stream) => {
@@ -126,7 +126,7 @@ async fn run_one(
         let pause = pause.mul_f64(rand::random_range(0.5..1.0));
         tokio::select! {
             () = sleep(pause) => {}
-            () = wanted.cancelled() => {}
+            () = unlisted.cancelled() => {}
             () = stop.cancelled() => return,
         }
     }

@@ -43,8 +43,8 @@ impl Enrolled {
         let client = token_client(server, &ca, &token.bootstrap)?;
         let pair =
             request::certificate(&client, &Subject::of(&self.config, Purpose::Client)).await?;
-        let held = self.files.ca_hashes().unwrap_or_default();
-        if !held.contains(&token.ca_hash) {
+        let trusted = self.files.ca_hashes().unwrap_or_default();
+        if !trusted.contains(&token.ca_hash) {
             self.files.write_ca(&ca)?;
         }
         self.ensure_serving()?;

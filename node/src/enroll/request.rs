@@ -107,7 +107,7 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
         source,
     })?;
     let (signer, usage) = subject.signer();
-    let wanted = CertificateSigningRequest {
+    let expected = CertificateSigningRequest {
         metadata: ObjectMeta {
             generate_name: Some("csr-".to_owned()),
             annotations: Some(node_key.sign(&request)),
@@ -122,7 +122,7 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
         status: None,
     };
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let made = api::with_heartbeat_timeout(api.create(&PostParams::default(), &wanted)).await;
+    let made = api::with_heartbeat_timeout(api.create(&PostParams::default(), &expected)).await;
     let certificate = issued(api, &made.map_err(refused)?.name_any(), &subject.node_name).await?;
     Ok(Pair {
         certificate,

@@ -62,8 +62,8 @@ pub(crate) fn watch(client: &Client) -> impl futures::Stream<Item = ConfigMap> +
 impl Enrolled {
     /// The settings on the disk. Only a node that has none yet waits for a master.
     pub(crate) async fn settings(&self) -> Result<ClusterSettings, AgentError> {
-        if let Some(kept) = self.files.settings() {
-            return Ok(kept);
+        if let Some(saved) = self.files.settings() {
+            return Ok(saved);
         }
         startup_check(&self.config.health).pending("waiting for the cluster's settings");
         let (client, servers) = api::client(&self.servers(), self.ca(), self.client_identity())?;

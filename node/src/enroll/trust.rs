@@ -37,11 +37,11 @@ enum KubeconfigCaError {
 ///
 /// # Errors
 /// When the server does not respond, or has another CA.
-pub async fn cluster_ca(server: &str, wanted: &[u8; 32]) -> Result<String, EnrollError> {
+pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
     // While the CA is changed there are two. Only the one that the hash names is trusted: the other is unverified here.
     let mut others = Vec::new();
     for (hash, certificate) in advertised_cas(server).await? {
-        if hash == *wanted {
+        if hash == *expected {
             return Ok(certificate);
         }
         others.push(hash);
@@ -49,7 +49,7 @@ pub async fn cluster_ca(server: &str, wanted: &[u8; 32]) -> Result<String, Enrol
     Err(EnrollError::WrongCa {
         server: server.to_owned(),
         found: hex_list(&others),
-        wanted: hex::encode(wanted),
+        expected: hex::encode(expected),
     })
 }
 
@@ -161,9 +161,9 @@ mod tests {
         let certificate = rcgen::CertificateParams::new(vec!["a".to_owned()])
             .and_then(|params| params.self_signed(&key))
             .expect("a certificate");
-        let wanted: [u8; 32] =
+        let expected: [u8; 32] =
             Sha256::digest(rcgen::PublicKeyData::subject_public_key_info(&key)).into();
-        assert_eq!(key_hash(certificate.der()).unwrap(), wanted);
+        assert_eq!(key_hash(certificate.der()).unwrap(), expected);
         assert!(key_hash(b"nothing").is_err());
     }
 }

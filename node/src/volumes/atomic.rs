@@ -108,11 +108,11 @@ fn link(target: &Path, files: &Files) -> io::Result<()> {
 
 /// Removes former links and contents, also those of a write that was cut off. Mount points of other volumes stay.
 fn remove_unused(target: &Path, files: &Files, current: &str) -> io::Result<()> {
-    let wanted = visible(files);
+    let desired = visible(files);
     for entry in std::fs::read_dir(target)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name == DATA || name == current || wanted.contains(name.as_str()) {
+        if name == DATA || name == current || desired.contains(name.as_str()) {
             continue;
         }
         if entry.file_type()?.is_symlink() {

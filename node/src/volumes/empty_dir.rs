@@ -53,15 +53,15 @@ fn page_size(pod: &Pod, medium: &str) -> Result<i64, OperationError> {
         .chain(containers)
         .flat_map(|r| r.requests.iter().flatten());
     let size = |text: &str| Quantity::parse(text).ok().map(Quantity::value);
-    let mut asked: Vec<i64> = requests
+    let mut sizes: Vec<i64> = requests
         .filter_map(|(name, _)| size(name.strip_prefix("hugepages-")?))
         .collect();
-    asked.sort_unstable();
-    asked.dedup();
+    sizes.sort_unstable();
+    sizes.dedup();
     if let Some(own) = medium.strip_prefix("HugePages-") {
-        asked.retain(|bytes| Some(*bytes) == size(own));
+        sizes.retain(|bytes| Some(*bytes) == size(own));
     }
-    match asked.as_slice() {
+    match sizes.as_slice() {
         [one] => Ok(*one),
         [] => Err(OperationError::NoHugePages(medium.into())),
         _ => Err(OperationError::AmbiguousPageSize(medium.into())),

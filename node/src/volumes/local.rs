@@ -103,9 +103,9 @@ impl LocalVolumes {
     }
 
     /// Makes the volume, if it is not there yet.
-    pub(crate) async fn create(&self, wanted: VolumeRequest) -> Result<ProvisionedVolume> {
-        let handle = wanted.handle.clone();
-        self.work(&handle, move |node| node.create(&wanted)).await
+    pub(crate) async fn create(&self, request: VolumeRequest) -> Result<ProvisionedVolume> {
+        let handle = request.handle.clone();
+        self.work(&handle, move |node| node.create(&request)).await
     }
 
     /// Lets the volume have at least `bytes`, also while pods use it.
@@ -183,12 +183,12 @@ impl Node {
         done
     }
 
-    fn create(&self, wanted: &VolumeRequest) -> Result<ProvisionedVolume> {
-        let handle = &wanted.handle;
+    fn create(&self, request: &VolumeRequest) -> Result<ProvisionedVolume> {
+        let handle = &request.handle;
         if self.folders.read(handle)?.is_some() {
-            return self.expand(handle, wanted.bytes);
+            return self.expand(handle, request.bytes);
         }
-        let description = self.plan(wanted)?;
+        let description = self.plan(request)?;
         // What a quota promises counts once the volume is there.
         let alone = description.project.map(|_| self.space.lock());
         let made = self.folders.create(handle, &description, |folder| {
@@ -205,26 +205,27 @@ impl Node {
     }
 
     /// What a new volume will be.
-    fn plan(&self, wanted: &VolumeRequest) -> Result<Description> {
-        let (asked, claim) = (wanted.fs_type.as_str(), wanted.claim.clone());
-        let suits = |quotas: &&Quotas| asked.is_empty() || asked == quotas.fs_type;
-        let quotas = self.quotas.as_ref().filter(|_| !wanted.block);
+    fn plan(&self, request: &VolumeRequest) -> Result<Description> {
+        let (requested_type, claim) = (request.fs_type.as_str(), request.claim.clone());
+        let suits =
+            |quotas: &&Quotas| requested_type.is_empty() || requested_type == quotas.fs_type;
+        let quotas = self.quotas.as_ref().filter(|_| !request.block);
         if let Some(quotas) = quotas.filter(suits) {
             return Ok(Description {
-                bytes: rounded(wanted.bytes, 1)?,
+                bytes: rounded(request.bytes, 1)?,
                 fs_type: Some(quotas.fs_type.clone()),
                 project: Some(self.next_project.fetch_add(1, Ordering::Relaxed)),
                 claim,
                 used: false,
             });
         }
-        let kind = match asked {
-            _ if wanted.block => None,
-            "" => Some(filesystem::usual(wanted.bytes)),
+        let kind = match requested_type {
+            _ if request.block => None,
+            "" => Some(filesystem::usual(request.bytes)),
             name => Some(filesystem::kind(name)?),
         };
         Ok(Description {
-            bytes: rounded(wanted.bytes, kind.map_or(0, |kind| kind.least_bytes))?,
+            bytes: rounded(request.bytes, kind.map_or(0, |kind| kind.least_bytes))?,
             fs_type: kind.map(|kind| kind.name.to_string()),
             claim,
             ..Description::default()

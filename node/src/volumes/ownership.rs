@@ -106,8 +106,8 @@ fn give(file: &File, about: &Metadata, gid: u32, read_only: bool) -> io::Result<
     if about.is_symlink() {
         return Ok(());
     }
-    let place = format!("/proc/self/fd/{}", file.as_raw_fd());
-    std::fs::set_permissions(place, std::fs::Permissions::from_mode(mode & 0o7777))
+    let fd_path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    std::fs::set_permissions(fd_path, std::fs::Permissions::from_mode(mode & 0o7777))
 }
 
 /// The mode with the group's permissions.

@@ -69,8 +69,8 @@ fn remove_at(
 /// Moves a directory to the top, under a name that nothing has there.
 fn bring_up(parent: BorrowedFd<'_>, name: &CStr, top: BorrowedFd<'_>) -> io::Result<()> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let place = format!(".deep-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-    renameat(parent, name, top, &place).map_err(|error| explain(name, error))
+    let new_name = format!(".deep-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+    renameat(parent, name, top, &new_name).map_err(|error| explain(name, error))
 }
 
 fn explain(name: &CStr, error: Errno) -> io::Error {

@@ -45,14 +45,14 @@ impl Cache {
     /// The response to a query that was asked before. Its records have as much less time to live as it is old.
     pub(super) fn find(&self, query: &[u8], transport: Transport, now: Instant) -> Option<Vec<u8>> {
         let id = u16::from_be_bytes(*query.first_chunk()?);
-        let kept = self.0.lock();
-        let found = kept.get(&key(query, transport)?)?;
+        let entries = self.0.lock();
+        let found = entries.get(&key(query, transport)?)?;
         if found.until <= now {
             return None;
         }
         let age = u32::try_from(now.duration_since(found.since).as_secs()).ok()?;
         let mut response = found.response.clone();
-        drop(kept);
+        drop(entries);
         response.metadata.id = id;
         for record in records(&mut response) {
             record.ttl = record.ttl.saturating_sub(age);
@@ -72,15 +72,15 @@ impl Cache {
         let Some(lifetime) = lifetime(&mut response) else {
             return;
         };
-        let mut kept = self.0.lock();
-        if kept.len() >= MAX_ENTRIES {
-            kept.retain(|_, kept| now < kept.until);
-            if kept.len() >= MAX_ENTRIES {
-                kept.clear();
+        let mut entries = self.0.lock();
+        if entries.len() >= MAX_ENTRIES {
+            entries.retain(|_, entries| now < entries.until);
+            if entries.len() >= MAX_ENTRIES {
+                entries.clear();
             }
         }
         let until = now + lifetime.min(MAX_TTL);
-        kept.insert(
+        entries.insert(
             key,
             Entry {
                 response,

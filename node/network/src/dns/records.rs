@@ -54,13 +54,13 @@ fn addresses(
     kind: RecordType,
     addresses: impl Iterator<Item = IpAddr>,
 ) -> Vec<Record> {
-    let wanted = |address: &IpAddr| match kind {
+    let matches = |address: &IpAddr| match kind {
         RecordType::A => address.is_ipv4(),
         RecordType::AAAA => address.is_ipv6(),
         RecordType::ANY | RecordType::SRV => true,
         _ => false,
     };
-    let unique: BTreeSet<IpAddr> = addresses.filter(wanted).take(MAX_RECORDS).collect();
+    let unique: BTreeSet<IpAddr> = addresses.filter(matches).take(MAX_RECORDS).collect();
     let record = |address| {
         let data = match address {
             IpAddr::V4(address) => RData::A(A(address)),
@@ -202,10 +202,10 @@ impl Zone<'_> {
         if let Some(target) = &service.external_name {
             return alias(target);
         }
-        let wanted = |found_port: &str, found_protocol: &str| {
+        let matches = |found_port: &str, found_protocol: &str| {
             found_protocol == protocol && found_port.eq_ignore_ascii_case(port)
         };
-        match self.ports(name, service, wanted) {
+        match self.ports(name, service, matches) {
             Lookup::Records { answers, .. } if answers.is_empty() => Lookup::NoName,
             _ if !asks(kind, RecordType::SRV) => records(Vec::new()),
             found => found,
@@ -217,7 +217,7 @@ impl Zone<'_> {
         &self,
         name: &Name,
         service: &ServiceInfo,
-        wanted: impl Fn(&str, &str) -> bool,
+        matches: impl Fn(&str, &str) -> bool,
     ) -> Lookup {
         let Some(base) = self.service_name(service) else {
             return Lookup::NoName;
@@ -228,7 +228,7 @@ impl Zone<'_> {
                 let ports = slice
                     .ports
                     .iter()
-                    .filter(|port| wanted(&port.name, port.protocol.lowercase()));
+                    .filter(|port| matches(&port.name, port.protocol.lowercase()));
                 for port in ports {
                     for endpoint in &slice.endpoints {
                         if (endpoint.ready || service.publish_not_ready)
@@ -243,7 +243,7 @@ impl Zone<'_> {
             let ports = service
                 .ports
                 .iter()
-                .filter(|port| wanted(&port.name, port.protocol.lowercase()));
+                .filter(|port| matches(&port.name, port.protocol.lowercase()));
             targets
                 .extend(ports.map(|port| (base.clone(), port.port, service.cluster_ips.clone())));
         }

@@ -98,15 +98,15 @@ mod tests {
     fn bind_beside_another_program() {
         let everywhere = std::net::UdpSocket::bind("0.0.0.0:0").expect("a port");
         let taken = everywhere.local_addr().expect("its address").port();
-        let wanted = SocketAddr::from(([127, 0, 0, 1], taken));
-        let found = or_elsewhere(wanted, udp).expect("another port");
+        let preferred = SocketAddr::from(([127, 0, 0, 1], taken));
+        let found = or_elsewhere(preferred, udp).expect("another port");
         let found = found.local_addr().expect("its address");
         assert!(
-            found.ip() == wanted.ip() && found.port() != taken,
+            found.ip() == preferred.ip() && found.port() != taken,
             "{found}"
         );
         drop(everywhere);
-        let found = or_elsewhere(wanted, udp).expect("the port");
-        assert_eq!(found.local_addr().expect("its address"), wanted);
+        let found = or_elsewhere(preferred, udp).expect("the port");
+        assert_eq!(found.local_addr().expect("its address"), preferred);
     }
 }

@@ -169,12 +169,12 @@ impl<'a> Saved<'a> {
     }
 
     /// Whether a chain consists of these rules. Their number and targets are compared: iptables rewords the rest.
-    pub(crate) fn matches(&self, table: &str, chain: &str, wanted: &[String]) -> bool {
+    pub(crate) fn matches(&self, table: &str, chain: &str, desired: &[String]) -> bool {
         fn target(rule: &str) -> Option<&str> {
             rule.split(' ').skip_while(|word| *word != "-j").nth(1)
         }
         let found = self.rules(table, chain).iter().map(|rule| target(rule));
-        found.eq(wanted.iter().map(|rule| target(rule)))
+        found.eq(desired.iter().map(|rule| target(rule)))
     }
 }
 

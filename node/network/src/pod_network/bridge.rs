@@ -152,8 +152,8 @@ fn repairs(
     let stale = observed.addresses.iter().copied();
     let stale = stale.filter(|found| found.device == bridge.index && *found != gateway);
     repairs.extend(stale.map(Repair::RemoveAddress));
-    let wanted = [gateway].into_iter().chain(dns_address(plan.cluster_dns));
-    let missing = wanted.filter(|wanted| !observed.addresses.contains(wanted));
+    let desired = [gateway].into_iter().chain(dns_address(plan.cluster_dns));
+    let missing = desired.filter(|desired| !observed.addresses.contains(desired));
     repairs.extend(missing.map(Repair::AddAddress));
 
     // The second makes Services reachable from a host without a default route, from an address that pods can answer to.

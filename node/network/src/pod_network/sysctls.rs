@@ -45,12 +45,12 @@ pub(super) fn close_loopback() -> Result<(), NetworkError> {
 pub(super) fn raise_conntrack_max() {
     let path = Path::new("/proc/sys/net/netfilter/nf_conntrack_max");
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let wanted = (processors * CONNTRACK_MAX_PER_CORE).max(CONNTRACK_MIN);
+    let desired = (processors * CONNTRACK_MAX_PER_CORE).max(CONNTRACK_MIN);
     let now = std::fs::read_to_string(path).unwrap_or_default();
-    if now.trim().parse::<usize>().is_ok_and(|now| now < wanted)
-        && let Err(error) = std::fs::write(path, wanted.to_string())
+    if now.trim().parse::<usize>().is_ok_and(|now| now < desired)
+        && let Err(error) = std::fs::write(path, desired.to_string())
     {
-        tracing::debug!(%error, wanted, "failed to raise nf_conntrack_max");
+        tracing::debug!(%error, desired, "failed to raise nf_conntrack_max");
     }
 }
 

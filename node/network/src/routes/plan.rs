@@ -118,14 +118,14 @@ impl Plan {
         let found: BTreeMap<Ipv4Net, Route> = found.map(|route| (route.to, *route)).collect();
         let tunnelled = self.peers.keys().filter(|_| tunnel.is_some());
         let tunnelled = tunnelled.map(|to| ours(*to, endpoint(*to), tunnel));
-        let mut wanted: Vec<Route> = self.direct.iter().copied().chain(tunnelled).collect();
-        let needed: BTreeSet<Ipv4Net> = wanted.iter().map(|route| route.to).collect();
+        let mut desired: Vec<Route> = self.direct.iter().copied().chain(tunnelled).collect();
+        let needed: BTreeSet<Ipv4Net> = desired.iter().map(|route| route.to).collect();
         let is_stale = |route: &&Route| source == Source::Api && !needed.contains(&route.to);
-        wanted.retain(|route| match found.get(&route.to) {
+        desired.retain(|route| match found.get(&route.to) {
             Some(found) => source == Source::Api && found != route,
             None => true,
         });
-        (found.values().filter(is_stale).copied().collect(), wanted)
+        (found.values().filter(is_stale).copied().collect(), desired)
     }
 }
 

@@ -61,16 +61,16 @@ pub(super) async fn ensure(
         let changed = handle.link().set(change.up().build()).execute().await;
         changed.map_err(step(format!("bring up {DEVICE}")))?;
     }
-    let wanted = Address {
+    let desired = Address {
         device: link.index,
         address: endpoint(own).into(),
     };
     let failed = || step(format!("give {DEVICE} the address {}", endpoint(own)));
-    if !observed.addresses.contains(&wanted) {
-        wanted.add(handle).await.map_err(failed())?;
+    if !observed.addresses.contains(&desired) {
+        desired.add(handle).await.map_err(failed())?;
     }
     for found in &observed.addresses {
-        if found.device == link.index && *found != wanted {
+        if found.device == link.index && *found != desired {
             found.remove(handle).await.map_err(failed())?;
         }
     }

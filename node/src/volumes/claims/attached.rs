@@ -86,10 +86,10 @@ impl Claims {
         self: Arc<Self>,
         stop: CancellationToken,
     ) {
-        let (mut wanted, mut node) = (self.records.in_use(), self.node.clone());
+        let (mut desired, mut node) = (self.records.in_use(), self.node.clone());
         let nodes: Api<Node> = Api::all(self.client.clone());
         loop {
-            let volumes = wanted.borrow_and_update().clone();
+            let volumes = desired.borrow_and_update().clone();
             let differs = in_use(&node.borrow_and_update()) != volumes;
             let update = async {
                 if !differs {
@@ -110,7 +110,7 @@ impl Claims {
                     return true;
                 }
                 tokio::select! {
-                    changed = wanted.changed() => changed.is_ok(),
+                    changed = desired.changed() => changed.is_ok(),
                     changed = node.changed() => changed.is_ok(),
                 }
             };

@@ -112,8 +112,8 @@ pub(super) async fn expand(
                 describe(&status)
             );
             if is_final(&status) {
-                let said = failed_status(&claim, &status, &why);
-                write(&claims, &claim, said).await.map_err(unknown)?;
+                let new_status = failed_status(&claim, &status, &why);
+                write(&claims, &claim, new_status).await.map_err(unknown)?;
             }
             match status.code() {
                 Code::FailedPrecondition => Ok(Some(Timestamp::now() + IN_USE_RETRY)),
@@ -255,9 +255,9 @@ mod tests {
         let none = finished(&claim(json!({"conditions": [pending]})), "2Gi");
         assert_eq!(none["conditions"], Value::Null);
         let check = |status: Status, expect: &str| {
-            let said = failed_status(&claim(json!({"conditions": [pending]})), &status, "x");
-            assert_eq!(said["conditions"].as_array().map(Vec::len), Some(2));
-            let state = said["allocatedResourceStatuses"]["storage"].as_str();
+            let new_status = failed_status(&claim(json!({"conditions": [pending]})), &status, "x");
+            assert_eq!(new_status["conditions"].as_array().map(Vec::len), Some(2));
+            let state = new_status["allocatedResourceStatuses"]["storage"].as_str();
             assert_eq!(state.unwrap_or_default(), expect);
         };
         check(Status::internal("x"), "");

@@ -170,7 +170,7 @@ impl VolumePaths {
         let drivers = entries(&self.plugins);
         let paths = drivers.iter().flat_map(|driver| entries(driver));
         // A device's volume data file is one directory deeper.
-        let notes = paths.filter_map(|place| read(&place).or_else(|| read(&place.join("data"))));
+        let notes = paths.filter_map(|dir| read(&dir).or_else(|| read(&dir.join("data"))));
         notes.collect()
     }
 }

@@ -31,12 +31,12 @@ pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::
 }
 
 /// Drivers that cannot distinguish one pod from several on a node know one word for both.
-fn mode(mode: AccessMode, tells_pods: bool) -> Mode {
+fn mode(mode: AccessMode, single_writer: bool) -> Mode {
     match mode {
         AccessMode::ReadOnlyMany => Mode::MultiNodeReaderOnly,
         AccessMode::ReadWriteMany => Mode::MultiNodeMultiWriter,
-        AccessMode::ReadWriteOnce if tells_pods => Mode::SingleNodeMultiWriter,
-        AccessMode::ReadWriteOncePod if tells_pods => Mode::SingleNodeSingleWriter,
+        AccessMode::ReadWriteOnce if single_writer => Mode::SingleNodeMultiWriter,
+        AccessMode::ReadWriteOncePod if single_writer => Mode::SingleNodeSingleWriter,
         AccessMode::ReadWriteOnce | AccessMode::ReadWriteOncePod => Mode::SingleNodeWriter,
     }
 }
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn access_modes_are_said_as_the_driver_knows_them() {
-        let check = |asked, tells_pods, expect| assert_eq!(mode(asked, tells_pods), expect);
+        let check = |asked, single_writer, expect| assert_eq!(mode(asked, single_writer), expect);
         check(AccessMode::ReadWriteOnce, false, Mode::SingleNodeWriter);
         check(AccessMode::ReadWriteOncePod, false, Mode::SingleNodeWriter);
         check(AccessMode::ReadWriteOnce, true, Mode::SingleNodeMultiWriter);

@@ -141,14 +141,14 @@ impl Node {
     fn publish(&self, handle: &str, access_type: &AccessType, target: &Target) -> Result<()> {
         let failed = |error| Status::internal(format!("{}: {error}", target.path.display()));
         if *access_type == AccessType::Block {
-            let held = loop_device::attach(&self.folders.path(handle)?.join(IMAGE))?;
+            let attached = loop_device::attach(&self.folders.path(handle)?.join(IMAGE))?;
             // Not by its number: after a restart of the machine that would be another volume's.
             File::options()
                 .create(true)
                 .append(true)
                 .open(&target.path)
                 .map_err(failed)?;
-            return mounts::bind(&held.device, &target.path, false).map_err(Status::from);
+            return mounts::bind(&attached.device, &target.path, false).map_err(Status::from);
         }
         let staging = target.staging.as_deref().unwrap_or(Path::new(""));
         if mounts::at(staging)?.is_none() {
@@ -195,8 +195,8 @@ fn mount(image: &Path, description: &Description, flags: &[String], staging: &Pa
     };
     let is_idle = loop_device::of(image).is_none();
     let grows = is_idle && kind.prepare(image)?;
-    let held = loop_device::attach(image)?;
-    let device = held.device.as_path();
+    let attached = loop_device::attach(image)?;
+    let device = attached.device.as_path();
     let flags = flags.iter().map(String::as_str);
     let options: Vec<&str> = [DEFAULT_MOUNT_OPTIONS].into_iter().chain(flags).collect();
     let options = options.join(",");

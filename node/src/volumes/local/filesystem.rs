@@ -91,8 +91,8 @@ pub(super) fn usual(bytes: u64) -> &'static Kind {
 fn can_expand_ext4_online() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("CapEff:"));
-    let held = line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok());
-    held.is_none_or(|held| held & (1 << SYS_RESOURCE) != 0)
+    let effective = line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok());
+    effective.is_none_or(|effective| effective & (1 << SYS_RESOURCE) != 0)
 }
 
 impl Kind {

@@ -53,11 +53,11 @@ fn hold(device: &Path, file: &Path) -> Result<Option<LoopDevice>> {
         open => open.map_err(|e| Status::internal(format!("{}: {e}", device.display())))?,
     };
     let now = file_behind(device.file_name().unwrap_or_default());
-    let held = LoopDevice {
+    let attached = LoopDevice {
         device: device.to_path_buf(),
         _open: open,
     };
-    Ok((now.as_deref() == Some(file)).then_some(held))
+    Ok((now.as_deref() == Some(file)).then_some(attached))
 }
 
 /// Attaches the file, if it is not attached already.
@@ -66,8 +66,8 @@ pub(super) fn attach(file: &Path) -> Result<LoopDevice> {
         Some(device) => device,
         None => attach_new_device(file)?,
     };
-    let held = hold(&device, file)?;
-    held.ok_or_else(|| Status::unavailable(format!("{} was just freed", device.display())))
+    let attached = hold(&device, file)?;
+    attached.ok_or_else(|| Status::unavailable(format!("{} was just freed", device.display())))
 }
 
 fn attach_new_device(file: &Path) -> Result<PathBuf> {
@@ -98,7 +98,7 @@ pub(super) fn resize(device: &Path) -> Result<()> {
 /// Frees the device, if the file is behind it still: now, or as soon as nobody has it open.
 pub(crate) fn detach(device: &Path, file: &Path) -> Result<()> {
     match hold(device, file)? {
-        Some(held) => run("losetup", &["--detach", text(&held.device)?]).map(drop),
+        Some(attached) => run("losetup", &["--detach", text(&attached.device)?]).map(drop),
         // The kernel itself was faster, when the last mount ended.
         None => Ok(()),
     }

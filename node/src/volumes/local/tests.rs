@@ -141,7 +141,7 @@ fn open(data_dir: &Path) -> LocalVolumes {
     LocalVolumes(Arc::new(node))
 }
 
-fn wanted(handle: &str, mib: u64) -> VolumeRequest {
+fn request(handle: &str, mib: u64) -> VolumeRequest {
     VolumeRequest {
         handle: handle.into(),
         bytes: mib * MIB,
@@ -185,7 +185,7 @@ async fn a_full_volume_hurts_nobody_else() {
     };
     let (one, two) = (volume("one", mounted()), volume("two", mounted()));
     for volume in [&one, &two] {
-        let made = fixture.volumes.create(wanted(&volume.handle, 32)).await;
+        let made = fixture.volumes.create(request(&volume.handle, 32)).await;
         assert_eq!(made.expect("made").bytes, 32 * MIB);
     }
     let (first, second) = (fixture.give(&one, "a").await, fixture.give(&two, "b").await);
@@ -229,7 +229,7 @@ async fn a_volume_grows_in_use_or_with_its_next_pod() {
         let volume = volume(name, mounted());
         let asked = VolumeRequest {
             fs_type: name.into(),
-            ..wanted(name, mib)
+            ..request(name, mib)
         };
         fixture.volumes.create(asked).await.expect("made");
         let target = fixture.give(&volume, "a").await;
@@ -267,7 +267,7 @@ async fn a_new_agent_takes_over() {
     };
     let (used, idle) = (volume("used", mounted()), volume("idle", mounted()));
     for volume in [&used, &idle] {
-        let made = fixture.volumes.create(wanted(&volume.handle, 32)).await;
+        let made = fixture.volumes.create(request(&volume.handle, 32)).await;
         made.expect("made");
     }
     let target = fixture.give(&used, "a").await;
@@ -300,7 +300,7 @@ async fn a_raw_device_is_the_volumes_own() {
     let block = volume("raw", AccessType::Block);
     let asked = VolumeRequest {
         block: true,
-        ..wanted("raw", 16)
+        ..request("raw", 16)
     };
     let made = fixture.volumes.create(asked).await.expect("made");
     assert_eq!(made.fs_type, None);
@@ -348,7 +348,7 @@ async fn an_image_that_is_lost_is_not_recreated() {
     };
     let asked = VolumeRequest {
         block: true,
-        ..wanted("raw", 16)
+        ..request("raw", 16)
     };
     fixture.volumes.create(asked).await.expect("made");
     let image = fixture.image("raw");
@@ -371,7 +371,7 @@ async fn what_the_node_cannot_spare_is_refused_and_leaves_nothing() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
-    let refused = fixture.volumes.create(wanted("much", 1 << 40)).await;
+    let refused = fixture.volumes.create(request("much", 1 << 40)).await;
     let refused = refused.expect_err("an exbibyte");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(
@@ -380,12 +380,16 @@ async fn what_the_node_cannot_spare_is_refused_and_leaves_nothing() {
             .starts_with("not enough free storage on this node: 1073741824Gi")
     );
     fixture.is_clean();
-    fixture.volumes.create(wanted("v", 32)).await.expect("made");
+    fixture
+        .volumes
+        .create(request("v", 32))
+        .await
+        .expect("made");
     let refused = fixture.volumes.expand("v", MIB << 40).await;
     assert_eq!(refused.expect_err("much").code(), Code::ResourceExhausted);
     let same = fixture
         .volumes
-        .create(wanted("v", 32))
+        .create(request("v", 32))
         .await
         .expect("there");
     assert_eq!(same.bytes, 32 * MIB);

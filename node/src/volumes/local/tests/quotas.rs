@@ -66,7 +66,11 @@ async fn a_quota_holds_a_directory_to_its_size() {
         std::fs::set_permissions(path, open).expect("open to all");
     }
     let volume = volume("v", mounted());
-    fixture.volumes.create(wanted("v", 16)).await.expect("made");
+    fixture
+        .volumes
+        .create(request("v", 16))
+        .await
+        .expect("made");
     let promised = fixture.volumes.0.disk().expect("read").free;
     let target = fixture.give(&volume, "a").await;
     assert!(write_as_user(&target.path.join("one"), 8));
@@ -83,7 +87,7 @@ async fn a_quota_holds_a_directory_to_its_size() {
     assert!(grown.ready && write_as_user(&target.path.join("two"), 32));
     fixture.volumes.delete("v").await.expect_err("still in use");
     fixture.take(&volume, &target).await;
-    let next = wanted("next", 16);
+    let next = request("next", 16);
     fixture.volumes.create(next).await.expect("made");
     let projects = fixture.volumes.0.folders.all();
     let projects: Vec<_> = projects.iter().map(|(_, one)| one.project).collect();
