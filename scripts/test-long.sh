@@ -13,7 +13,7 @@ run_part() {
     chaos) run_part chaos-store && run_part chaos-cluster && run_part chaos-nodes ;;
     chaos-*)
         cargo build --profile quick "${TEST_TARGETS[@]}" &&
-            "$CARGO_TARGET_DIR/quick/chaos" run --level "${1#chaos-}" --minutes "$CHAOS_MINUTES" --data-dir "$CARGO_TARGET_DIR/$1"
+            scripts/sandbox.sh "$CARGO_TARGET_DIR/quick/chaos" run --level "${1#chaos-}" --minutes "$CHAOS_MINUTES" --data-dir "$CARGO_TARGET_DIR/$1"
         ;;
     esac
 }

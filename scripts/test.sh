@@ -16,9 +16,10 @@ echo "==> Building the binary and all tests"
 cargo build --profile quick "${TEST_TARGETS[@]}"
 scripts/build-planted-bugs.sh
 wait $setup
-# One more than there are cores: the tests with containers mostly wait.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
+# Three slots for each core: whole-system tests mostly wait. .config/nextest.toml says how many slots a test takes.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
 status=0
+host_before=$(scripts/host-state.sh)
 # The same targets as above: nothing is compiled again.
 cargo nextest run --cargo-profile quick "${TEST_TARGETS[@]}" --no-fail-fast "$@" || status=$?
 
@@ -27,6 +28,10 @@ if [ -s "$XEBEC_SKIPPED" ]; then
     sort -u "$XEBEC_SKIPPED" | sed 's/^/    /'
 else
     echo "==> No test was skipped"
+fi
+if ! diff <(echo "$host_before") <(scripts/host-state.sh); then
+    echo "error: the host changed during the tests (< before, > after); a test that does this belongs in the sandbox (.config/nextest.toml)" >&2
+    status=1
 fi
 if grep -q ': missing tool: ' "$XEBEC_SKIPPED"; then
     echo "error: scripts/setup.sh or scripts/setup-tests.sh must install every tool that a test needs" >&2

@@ -11,6 +11,8 @@ mod network;
 mod restore;
 mod stores;
 
+pub use agents::script;
+
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,10 +30,10 @@ pub use network::{Drop, Network, can_delay};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// How long one question to one member may take.
-const ASK_LIMIT: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// A busy machine may take this long for a first start.
 const START_LIMIT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that ends by itself is started again after this.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
@@ -63,7 +65,7 @@ pub struct Setting {
     pub slow_fsync: Option<PathBuf>,
     /// The library that sets the clock wrong.
     pub clock_offset: Option<PathBuf>,
-    /// Data lies on file systems of this size, so that they can be full.
+    /// Data is on file systems of this size, so that they can be full.
     pub disk_bytes: Option<u64>,
     /// For the members' environment: `NAME=VALUE`.
     pub environment: Vec<(String, String)>,
@@ -154,7 +156,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops the member or agent on a host, and starts it with the newer program or the older one. Answers its name.
+    /// Stops the member or agent on a host, and starts it with the newer program or the older one. Returns its name.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
         let stop_limit = match self.members.get(host) {
             Some(master) => stop_limit(self.program(master)).await?,
@@ -172,12 +174,12 @@ impl Cluster {
                 if !self.agents[agent].runs()? {
                     self.start_agent(agent)?;
                 }
-                self.api(0)?.get(&health, ASK_LIMIT).await
+                self.api(0)?.get(&health, REQUEST_TIMEOUT).await
             })
             .await?;
         } else {
             self.start_member(host)?;
-            self.await_answer(host, limit).await?;
+            self.await_response(host, limit).await?;
         }
         Ok(name)
     }
@@ -191,7 +193,7 @@ impl Cluster {
     }
 
     /// Waits until the member answers what needs the others.
-    pub async fn await_answer(&mut self, number: usize, limit: Duration) -> Result<()> {
+    pub async fn await_response(&mut self, number: usize, limit: Duration) -> Result<()> {
         let deadline = Instant::now() + limit;
         loop {
             if !self.members[number].runs()? {
@@ -203,16 +205,16 @@ impl Cluster {
                 sleep(RESTART_AFTER).await;
                 self.start_member(number)?;
             }
-            let answer = match self.setting.level {
-                Level::Store => self.store_answers(number).await,
-                Level::Cluster | Level::Nodes => self.master_answers(number).await,
+            let reply = match self.setting.level {
+                Level::Store => self.store_responds(number).await,
+                Level::Cluster | Level::Nodes => self.master_responds(number).await,
             };
-            let Err(error) = answer else { return Ok(()) };
+            let Err(error) = reply else { return Ok(()) };
             let member = &mut self.members[number];
             let log = || tail(&member.log());
             let name = &member.name;
             ensure!(Instant::now() < deadline, "{name}: {error:#}\n{}", log());
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -327,11 +329,11 @@ pub async fn ask<A: prost::Message + Default>(
     method: &str,
     request: &impl prost::Message,
 ) -> Result<A> {
-    let answer = async {
+    let reply = async {
         let client = connect(url).await?;
         client.unary(method, request).await
     };
-    timeout(ASK_LIMIT, answer)
+    timeout(REQUEST_TIMEOUT, reply)
         .await
         .with_context(|| format!("{method} at {url}"))?
 }

@@ -1,4 +1,10 @@
-//! The `chaos` command: benchmarks (and later faults and checkers) against real processes through public APIs.
+//! The `chaos` command: benchmarks, faults and checkers against real processes through public APIs.
+//!
+//! `run` starts members as processes in network namespaces (`cluster`), lets clients work (`load` at etcd's API, `kube` at that of
+//! Kubernetes, `volumes` as databases on real nodes), injects faults by a seeded schedule (`faults`), and records every call and
+//! event (`history`). The checkers (`check`) are pure, and each has tests with histories that it must reject. `power_loss` records
+//! what a member asks of its disk, builds the disks that a power loss may leave by POSIX's rules, and starts a member on each.
+//! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load.
 
 mod bench;
 mod check;
@@ -18,6 +24,7 @@ mod recovery;
 mod report;
 mod rollout;
 mod run;
+mod sandbox;
 mod slow_disk;
 mod stop;
 mod upgrade;
@@ -57,7 +64,13 @@ enum Command {
 async fn main() -> anyhow::Result<()> {
     // The only provider there is: a second installation is impossible here.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    match Cli::parse().command {
+    let command = Cli::parse().command;
+    match &command {
+        Command::Rollout(_) => sandbox::enter()?,
+        Command::Run(args) if args.agents() > 0 => sandbox::enter()?,
+        _ => {}
+    }
+    match command {
         Command::Bench(bench) => bench::run(bench).await,
         Command::Run(args) => tokio::task::spawn_blocking(move || run::run(&args)).await?,
         Command::Planted(args) => tokio::task::spawn_blocking(move || planted::run(&args)).await?,

@@ -50,7 +50,7 @@ pub struct RunArgs {
     /// levels, or with a list of faults, each member runs it from its first rolling restart on.
     #[arg(long, value_name = "FILE")]
     pub upgrade_to: Option<PathBuf>,
-    /// How long a client may be without an answer in an upgrade.
+    /// How long a client may be without a response in an upgrade.
     #[arg(long, default_value_t = 3.0)]
     pub leader_change_seconds: f64,
     #[arg(long, default_value_t = 3)]
@@ -58,7 +58,7 @@ pub struct RunArgs {
     /// Nodes with real containers beside them, at the level `nodes` and in an upgrade.
     #[arg(long, default_value_t = 2)]
     pub nodes: usize,
-    /// Members' data and logs lie here, and the history if it is wrong. What was there is removed.
+    /// Members' data and logs are here, and the history if it is wrong. What was there is removed.
     #[arg(long, value_name = "DIR", default_value = "chaos-run")]
     pub data_dir: PathBuf,
     /// Run members on loopback, without faults of the network, even if this may make namespaces.
@@ -103,7 +103,7 @@ impl Run {
 }
 
 pub fn run(args: &RunArgs) -> Result<()> {
-    in_one_thread(run_and_judge(args))
+    in_one_thread(run_and_verify(args))
 }
 
 /// Runs everything on the calling thread alone, until it is done or interrupted.
@@ -121,7 +121,7 @@ pub fn in_one_thread(work: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::task::LocalSet::new().block_on(&runtime, all)
 }
 
-async fn run_and_judge(args: &RunArgs) -> Result<()> {
+async fn run_and_verify(args: &RunArgs) -> Result<()> {
     let seed = args.seed.unwrap_or_else(fresh_seed);
     println!("seed {seed}");
     let run = perform(args, seed).await?;
@@ -194,6 +194,15 @@ impl RunArgs {
         })
     }
 
+    /// How many nodes run real containers.
+    pub fn agents(&self) -> usize {
+        match self.level {
+            Level::Nodes => self.nodes,
+            Level::Cluster if self.is_upgrade() => self.nodes,
+            Level::Store | Level::Cluster => 0,
+        }
+    }
+
     fn is_upgrade(&self) -> bool {
         self.upgrade_to.is_some() && self.level == Level::Cluster && self.faults == ["mixed"]
     }
@@ -235,10 +244,7 @@ impl RunArgs {
 /// A file that was built beside this program.
 pub fn beside(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
-    Ok(own
-        .parent()
-        .context("a program lies in a folder")?
-        .join(name))
+    Ok(own.parent().context("a program is in a folder")?.join(name))
 }
 
 /// The workload of a level.
@@ -307,11 +313,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         program: args.program()?,
         upgrade_to: args.upgrade_to()?,
         members: args.members,
-        agents: match args.level {
-            Level::Nodes => args.nodes,
-            Level::Cluster if args.is_upgrade() => args.nodes,
-            Level::Store | Level::Cluster => 0,
-        },
+        agents: args.agents(),
         folder: args.data_dir.clone(),
         loopback: args.loopback,
         slow_fsync: kinds.contains(&Kind::SlowFsync).then_some(slow_fsync),

@@ -1,7 +1,6 @@
 //! A cluster of real processes in a directory of its own, on ports of its own.
 //!
-//! Addresses: whole clusters with nodes use the machine's address and so run one at a time (nextest group `node`);
-//! control planes without a node use loopback and may run side by side.
+//! One with a node uses the address of the test's sandbox; a control plane without a node uses loopback.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,16 +13,17 @@ use crate::command::run;
 use crate::hosts::Host;
 use crate::kubectl::{Kubectl, kubectls};
 use crate::process::{Process, tail};
+use crate::sandbox::{ensure_host_is_safe, ensure_root_in_sandbox};
 use crate::wait::eventually;
 
 /// How long a first start may take on a busy machine.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Lets a node run pods however full the machine's disk is, which is not what tests judge.
-pub(crate) const ANY_DISK: &str = "--eviction-hard=memory.available<100Mi";
+/// Lets a node run pods however full the machine's disk is, which is not what tests check.
+pub(crate) const NO_DISK_EVICTION: &str = "--eviction-hard=memory.available<100Mi";
 
 /// A control plane on loopback that runs no pods.
-const ALONE: [&str; 3] = [
+const WITHOUT_NODE: [&str; 3] = [
     "--disable-agent",
     "--advertise-address=127.0.0.1",
     "--bind-address=127.0.0.1",
@@ -48,7 +48,7 @@ impl Cluster {
 
     /// The same with further flags.
     pub fn control_plane_and(flags: &[&str]) -> Result<Self> {
-        Self::start(&[&ALONE, flags].concat(), false)
+        Self::start(&[&WITHOUT_NODE, flags].concat(), false)
     }
 
     /// A control plane that may open so many files and no more.
@@ -68,15 +68,16 @@ impl Cluster {
 
     /// The same with further flags.
     pub fn with_node_and(flags: &[&str]) -> Result<Self> {
-        if !is_root() {
-            bail!("this test runs containers and needs root");
-        }
-        Self::start(&[&["--healthz-port=0", ANY_DISK], flags].concat(), true)
+        ensure_root_in_sandbox()?;
+        Self::start(
+            &[&["--healthz-port=0", NO_DISK_EVICTION], flags].concat(),
+            true,
+        )
     }
 
-    /// A control plane on the data directory that lies in an archive (`.tar.xz`, with one folder at its top).
+    /// A control plane on the data directory in an archive (`.tar.xz`, with one folder at its top).
     pub fn from_archive(archive: &Path) -> Result<Self> {
-        let directory = directory()?;
+        let directory = tempfile::tempdir()?;
         let unpacked = Command::new("tar")
             .args(["xJf".as_ref(), archive.as_os_str()])
             .args([
@@ -85,24 +86,28 @@ impl Cluster {
                 directory.path().as_os_str(),
             ])
             .output()?;
-        let said = String::from_utf8_lossy(&unpacked.stderr);
-        ensure!(unpacked.status.success(), "{}: {said}", archive.display());
-        Self::start_in(directory, &ALONE, false)
+        let printed = String::from_utf8_lossy(&unpacked.stderr);
+        ensure!(
+            unpacked.status.success(),
+            "{}: {printed}",
+            archive.display()
+        );
+        Self::start_in(directory, &WITHOUT_NODE, false)
     }
 
     /// A control plane on a master's snapshot, with that master's token.
     pub fn from_snapshot(snapshot: &Path, token: &str) -> Result<Self> {
-        let directory = directory()?;
+        let directory = tempfile::tempdir()?;
         let mut restore = Command::new(binary()?);
         restore.args(["snapshot", "restore"]).arg(snapshot);
         let store = directory.path().join("server/store");
         run(restore.arg("--data-dir").arg(store), "")?.ok()?;
         let token = format!("--token={token}");
-        Self::start_in(directory, &[&ALONE[..], &[&token]].concat(), false)
+        Self::start_in(directory, &[&WITHOUT_NODE[..], &[&token]].concat(), false)
     }
 
     fn start(flags: &[&str], with_node: bool) -> Result<Self> {
-        Self::start_in(directory()?, flags, with_node)
+        Self::start_in(tempfile::tempdir()?, flags, with_node)
     }
 
     fn start_in(directory: tempfile::TempDir, flags: &[&str], with_node: bool) -> Result<Self> {
@@ -160,7 +165,7 @@ impl Cluster {
             "--check=api"
         };
         let mut server = self.server.take().context("not started")?;
-        let answer = eventually("cluster ready", START_LIMIT, || {
+        let response = eventually("cluster ready", START_TIMEOUT, || {
             if let Some(status) = server.ended()? {
                 bail!("xebec ended with {status}");
             }
@@ -176,7 +181,7 @@ impl Cluster {
             Ok(())
         });
         self.server = Some(server);
-        answer.with_context(|| tail(&log))
+        response.with_context(|| tail(&log))
     }
 
     /// kill -9.
@@ -224,8 +229,8 @@ impl Cluster {
         Ok(kube::Client::try_from(self.client_config().await?)?)
     }
 
-    /// The same, but one that asks once: what is unavailable is an answer.
-    pub async fn client_that_asks_once(&self) -> Result<kube::Client> {
+    /// The same, without retries, so that the caller sees a 503.
+    pub async fn client_without_retries(&self) -> Result<kube::Client> {
         let mut config = self.client_config().await?;
         config.default_retry = false;
         Ok(kube::Client::try_from(config)?)
@@ -249,10 +254,6 @@ impl Drop for Cluster {
             clean_data(self.data_dir());
         }
     }
-}
-
-fn directory() -> Result<tempfile::TempDir> {
-    Ok(tempfile::Builder::new().prefix("xebec-test-").tempdir()?)
 }
 
 /// Removes what an agent left behind: containers, mounts, networks.
@@ -292,13 +293,14 @@ pub fn repository() -> PathBuf {
     Path::new(&manifest).join("..")
 }
 
-/// The binary that was built beside this test.
+/// The binary that was built beside this test. Root gets it only in a sandbox.
 pub fn binary() -> Result<PathBuf> {
+    ensure_host_is_safe()?;
     let test = std::env::current_exe()?;
     let folder = test
         .ancestors()
         .nth(2)
-        .context("a test lies in target/PROFILE/deps")?;
+        .context("a test is in target/PROFILE/deps")?;
     let binary = folder.join("xebec");
     ensure!(
         binary.is_file(),
@@ -356,8 +358,4 @@ pub fn provide_images(data_dir: &Path) -> Result<()> {
     std::fs::create_dir_all(&images)?;
     std::fs::copy(example_images()?, images.join("example.tar"))?;
     Ok(())
-}
-
-fn is_root() -> bool {
-    std::fs::metadata("/proc/self").is_ok_and(|m| std::os::unix::fs::MetadataExt::uid(&m) == 0)
 }

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use anyhow::{Context, Result};
 
 use crate::command::run;
+use crate::sandbox::ensure_root_in_sandbox;
 
-/// A test may have more than one network, and other tests theirs.
+/// Numbers the networks in this sandbox.
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
-/// A link that hosts are plugged into; the machine itself has the first address. Removed when dropped.
+/// A link that hosts are plugged into; the test itself has the first address. Removed when dropped.
 pub struct Network {
     name: String,
     prefix: [u8; 3],
@@ -28,27 +29,19 @@ pub struct Host {
 fn ip(arguments: &str) -> Result<()> {
     let mut command = Command::new("ip");
     command.args(arguments.split(' '));
-    let answer = run(&mut command, "")?.ok();
-    answer.map(drop).with_context(|| format!("ip {arguments}"))
-}
-
-/// Private addresses that hardly anything else on a test machine uses, and no other network: one that a killed test has
-/// left would get this one's packets.
-fn free_prefix(start: u8) -> Result<[u8; 3]> {
-    let listed = run(Command::new("ip").args(["-4", "-o", "address"]), "")?.ok()?;
-    let mut thirds = (0..=u8::MAX).map(|step| start.wrapping_add(step));
-    let third = thirds.find(|third| !listed.contains(&format!(" 172.31.{third}.")));
-    Ok([172, 31, third.context("172.31.0.0/16 is in use")?])
+    let response = run(&mut command, "")?.ok();
+    response
+        .map(drop)
+        .with_context(|| format!("ip {arguments}"))
 }
 
 impl Network {
     pub fn new() -> Result<Self> {
+        ensure_root_in_sandbox()?;
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
-        let process = std::process::id();
         let network = Self {
-            // 15 bytes are all that the name of an interface may have.
-            name: format!("xt{process}n{number}"),
-            prefix: free_prefix(u8::try_from(process % 200)?.wrapping_add(number))?,
+            name: format!("xt{number}n"),
+            prefix: [172, 31, number],
         };
         let (name, gateway) = (&network.name, network.address(1));
         ip(&format!("link add {name} type bridge"))?;

@@ -12,6 +12,7 @@ mod kubectl;
 mod machine;
 mod pages;
 mod process;
+mod sandbox;
 mod store_cluster;
 mod wait;
 mod web;
@@ -24,7 +25,7 @@ pub use cluster::{
     repository,
 };
 pub use command::{Output, cache, contains, from_conda, run};
-pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_5, python_clients};
+pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5, python_clients};
 pub use free_port::free_port;
 pub use hosts::{Host, Network};
 pub use kubectl::{Kubectl, kubectls};

@@ -4,23 +4,28 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// How often a condition that nobody announces is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until `condition` answers Ok; its last error is the failure.
+/// Backs off: most polls start a kubectl, whose CPU time the tests beside this one need.
+fn poll_interval(waited: Duration) -> Duration {
+    (waited / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+}
+
+/// Waits until `condition` returns Ok; its last error is the failure.
 pub fn eventually<T>(
     what: &str,
-    limit: Duration,
+    timeout: Duration,
     mut condition: impl FnMut() -> Result<T>,
 ) -> Result<T> {
-    let deadline = Instant::now() + limit;
+    let start = Instant::now();
     loop {
         match condition() {
             Ok(value) => return Ok(value),
-            Err(error) if Instant::now() >= deadline => {
-                bail!("{what}: not within {limit:?}: {error:#}")
+            Err(error) if start.elapsed() >= timeout => {
+                bail!("{what}: not within {timeout:?}: {error:#}")
             }
-            Err(_) => std::thread::park_timeout(LOOK_EVERY),
+            Err(_) => std::thread::park_timeout(poll_interval(start.elapsed())),
         }
     }
 }
@@ -28,17 +33,17 @@ pub fn eventually<T>(
 /// As [`eventually`], for conditions that wait themselves.
 pub async fn eventually_async<T, F: Future<Output = Result<T>>>(
     what: &str,
-    limit: Duration,
+    timeout: Duration,
     mut condition: impl FnMut() -> F,
 ) -> Result<T> {
-    let deadline = Instant::now() + limit;
+    let start = Instant::now();
     loop {
         match condition().await {
             Ok(value) => return Ok(value),
-            Err(error) if Instant::now() >= deadline => {
-                bail!("{what}: not within {limit:?}: {error:#}")
+            Err(error) if start.elapsed() >= timeout => {
+                bail!("{what}: not within {timeout:?}: {error:#}")
             }
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) => tokio::time::sleep(poll_interval(start.elapsed())).await,
         }
     }
 }

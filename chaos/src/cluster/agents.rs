@@ -9,13 +9,13 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::masters::API_PORT;
-use super::{Cluster, LOOK_EVERY, Level, Member, START_LIMIT, Setting, disk, preloaded, tail};
+use super::{Cluster, Level, Member, POLL_INTERVAL, START_LIMIT, Setting, disk, preloaded, tail};
 use crate::command::{run, run_async};
 use crate::processes::{self, Process};
 use crate::wait::until;
 
 const NODES: &str = "/api/v1/nodes";
-const ASK_LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// The host of an agent; the one after the last agent's is for clients.
@@ -52,7 +52,7 @@ impl Cluster {
                 format!("--node-ip={}", self.address(host)),
                 format!("--server=https://{master}:{API_PORT}"),
                 format!("--token={token}"),
-                // What is judged is not how full the machine's disk is.
+                // What is checked is not how full the machine's disk is.
                 "--eviction-hard=memory.available<100Mi".to_owned(),
             ];
             self.agents.push(member);
@@ -91,11 +91,11 @@ impl Cluster {
         // First, so that it cannot tell the masters of a disk that fails.
         self.agents[number].kill().await?;
         disk::cut_power(&self.agents[number])?;
-        until(ASK_LIMIT, async || {
+        until(REQUEST_TIMEOUT, async || {
             let mut all = self.node_processes(number);
             all.extend(processes::children(&all));
             all.iter().for_each(|one| one.signal(Signal::SIGKILL));
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             ensure!(all.iter().all(|one| one.has_ended()), "{all:?} still run");
             Ok(())
         })
@@ -112,7 +112,7 @@ impl Cluster {
         self.agents[number].start(command, &program)
     }
 
-    /// The whole node ends as if it had lost power, but for what it has not written to its disk yet.
+    /// The whole node ends as if it had lost power, except for what it has not written to its disk yet.
     pub async fn halt_node(&mut self, number: usize) -> Result<()> {
         self.agents[number].kill().await?;
         let command = self.halt_command(number)?;
@@ -123,7 +123,7 @@ impl Cluster {
     pub async fn await_nodes(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_LIMIT;
         loop {
-            let nodes = self.api(0)?.get(NODES, ASK_LIMIT).await?;
+            let nodes = self.api(0)?.get(NODES, REQUEST_TIMEOUT).await?;
             let nodes: serde_json::Value = serde_json::from_slice(&nodes)?;
             let nodes = nodes["items"].as_array().context("items")?;
             if nodes.iter().filter(|node| is_ready(node)).count() == self.agents.len() {
@@ -134,7 +134,7 @@ impl Cluster {
                 let in_time = Instant::now() < deadline;
                 ensure!(runs && in_time, "{} is not Ready:\n{log}", agent.name);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -191,7 +191,7 @@ fn is_ready(node: &serde_json::Value) -> bool {
 }
 
 /// One of the scripts of this clone.
-fn script(name: &str) -> PathBuf {
+pub fn script(name: &str) -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
     let manifest = manifest.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     Path::new(&manifest).join("../scripts").join(name)
