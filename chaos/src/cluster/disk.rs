@@ -1,11 +1,10 @@
 //! Small disks for the data of masters and nodes: they can run out of bytes or inodes, and a node's can lose power. Need root.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
-use nix::fcntl::posix_fallocate;
 
 use super::Member;
 use crate::command::run;
@@ -28,11 +27,6 @@ fn mount_point(member: &Member) -> PathBuf {
 
 fn image(member: &Member) -> PathBuf {
     member.folder.join("disk")
-}
-
-/// The folder of what fills the disk.
-fn filler(member: &Member) -> PathBuf {
-    mount_point(member).join("filler")
 }
 
 pub fn mount_memory(member: &Member, bytes: u64) -> Result<()> {
@@ -90,33 +84,13 @@ pub fn restore_power(member: &Member) -> Result<()> {
 
 /// Takes all that is free now. A disk that another fault has filled stays as it is.
 pub fn fill(member: &Member, resource: Resource) {
-    let folder = filler(member);
-    let _ = fs::create_dir(&folder);
-    match resource {
-        Resource::Bytes => fill_bytes(&folder.join("bytes")),
-        Resource::Inodes => {
-            let names = (0..INODES).map(|number| folder.join(number.to_string()));
-            names
-                .map(File::create)
-                .take_while(Result::is_ok)
-                .for_each(drop);
-        }
-    }
-}
-
-/// In halving steps, down to the last block.
-fn fill_bytes(path: &Path) {
-    let Ok(file) = File::create(path) else { return };
-    let (mut taken, mut step) = (0, 64 << 20);
-    while step >= 4096 {
-        match posix_fallocate(&file, taken, step) {
-            Ok(()) => taken += step,
-            Err(_) => step /= 2,
-        }
-    }
+    let _ = match resource {
+        Resource::Bytes => fill_disk::bytes(&mount_point(member)),
+        Resource::Inodes => fill_disk::inodes(&mount_point(member)),
+    };
 }
 
 /// Gives back what [`fill`] took; true if there was something.
 pub fn empty(member: &Member) -> bool {
-    fs::remove_dir_all(filler(member)).is_ok()
+    fill_disk::undo(&mount_point(member)).is_ok()
 }

@@ -1,7 +1,6 @@
 //! Masters on small ext4 file systems that run out of bytes or inodes.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use tests::{
     released, run, token, xebec,
 };
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const OUT_OF_SPACE: &str = "the store is out of space";
 
 /// It takes every byte that becomes free, for as long as it runs.
@@ -51,7 +50,7 @@ impl SmallMaster {
         let mut machine = Machine::start_program("true".into(), host, "server", name, flags)?;
         let (path, outside) = (machine.data_dir().to_owned(), tempfile::tempdir()?);
         let script = r#"truncate -s 400M "$2/image" && mkfs.ext4 -q -m 0 -N 4000 "$2/image" && rm -r "$1"/* &&
-            mount -o loop "$2/image" "$1" && mkdir "$1/filler" && ln -s "$2/log" "$1/log""#;
+            mount -o loop "$2/image" "$1" && ln -s "$2/log" "$1/log""#;
         let mut mount = Command::new("sh");
         mount
             .args(["-c", script, "sh"])
@@ -69,28 +68,6 @@ impl SmallMaster {
     }
 }
 
-impl Disk {
-    fn fill_bytes(&self) -> Result<()> {
-        let path = self.path.join("filler/bytes");
-        let script =
-            r#"fallocate -l "$(($(df -B1 --output=avail "${1%/*}" | tail -1) - 4000000))" "$1""#;
-        run(Command::new("sh").args(["-c", script, "sh"]).arg(&path), "")?;
-        let mut file = File::options().create(true).append(true).open(path)?;
-        while file.write_all(&[0; 1024]).is_ok() {}
-        Ok(())
-    }
-
-    fn fill_inodes(&self) {
-        let mut names = (0..).map(|number| self.path.join(format!("filler/{number}")));
-        while names.next().is_some_and(|name| File::create(name).is_ok()) {}
-    }
-
-    fn empty(&self) -> Result<()> {
-        fs::remove_dir_all(self.path.join("filler"))?;
-        Ok(fs::create_dir(self.path.join("filler"))?)
-    }
-}
-
 impl Drop for Disk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.path).status();
@@ -99,21 +76,21 @@ impl Drop for Disk {
 }
 
 fn writes(kubectl: &Kubectl, name: &str) -> Result<()> {
-    eventually("it takes writes", PATIENCE, || {
+    eventually("it takes writes", WAIT_TIMEOUT, || {
         kubectl.run(&format!("create configmap {name}")).map(drop)
     })
 }
 
 fn refuses_writes(kubectl: &Kubectl) -> Result<()> {
     let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c"}}"#;
-    eventually("it refuses writes", PATIENCE, || {
+    eventually("it refuses writes", WAIT_TIMEOUT, || {
         contains(&kubectl.fail("create -f -", object)?, OUT_OF_SPACE)
     })
 }
 
 /// Waits until the check `disk` fails with these words.
 fn reports(kubectl: &Kubectl, words: &str) -> Result<()> {
-    eventually("its health says so", PATIENCE, || {
+    eventually("its health says so", WAIT_TIMEOUT, || {
         contains(&kubectl.fail("get --raw /readyz", "")?, words)
     })
 }
@@ -125,18 +102,18 @@ fn a_single_master_on_a_full_disk_starts_and_deletes_the_pod_that_filled_it() ->
     let kubectl = master.machine.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     kubectl.run_with("apply -f -", HOG)?;
-    eventually("the pod begins", PATIENCE, || {
+    eventually("the pod begins", WAIT_TIMEOUT, || {
         kubectl.run("exec deployment/hog -- touch /scratch/go")
     })?;
     refuses_writes(&kubectl)?;
     master.machine.kill()?;
-    master.disk.fill_inodes();
+    fill_disk::inodes(&master.disk.path)?;
     master.machine.spawn()?;
     reports(&kubectl, OUT_OF_SPACE)?;
     refuses_writes(&kubectl)?;
-    master.disk.empty()?;
+    fill_disk::undo(&master.disk.path)?;
     kubectl.run("scale deployment hog --replicas=0")?;
-    eventually("the pod is gone", PATIENCE, || {
+    eventually("the pod is gone", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods -o name")?;
         ensure!(pods.trim().is_empty(), "{pods}");
         Ok(())
@@ -160,7 +137,7 @@ fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> 
     let kubectl = second.kubectl()?;
     let _third = Machine::start(network.host(13)?, "server", "third", &flags)?;
     let endpoints_are = |count: usize| {
-        eventually("the endpoints follow", PATIENCE, || {
+        eventually("the endpoints follow", WAIT_TIMEOUT, || {
             let listed = kubectl.run("get endpoints kubernetes -o jsonpath={..ip}")?;
             ensure!(listed.split_whitespace().count() == count, "{listed}");
             Ok(())
@@ -168,21 +145,21 @@ fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> 
     };
     endpoints_are(3)?;
 
-    full.disk.fill_bytes()?;
-    reports(&at_full, "has stepped back")?;
+    fill_disk::bytes(&full.disk.path)?;
+    reports(&at_full, "has stepped down")?;
     endpoints_are(2)?;
     kubectl.run("create configmap while-full")?;
     kubectl.run("get --raw /readyz")?;
     full.machine.kill()?;
-    full.disk.fill_bytes()?;
+    fill_disk::bytes(&full.disk.path)?;
     full.machine.spawn()?;
-    reports(&at_full, "has stepped back")?;
+    reports(&at_full, "has stepped down")?;
     kubectl.run("create configmap after-its-restart")?;
 
-    full.disk.empty()?;
+    fill_disk::undo(&full.disk.path)?;
     endpoints_are(3)?;
     at_full.run("get configmap while-full after-its-restart")?;
-    eventually("it is healthy", PATIENCE, || {
+    eventually("it is healthy", WAIT_TIMEOUT, || {
         xebec(&full.machine.kubeconfig(), &["status", "--check=api"]).map(drop)
     })
 }
@@ -199,15 +176,15 @@ fn the_alarm_that_the_last_release_left_on_a_full_disk_goes() -> Result<()> {
     let kubectl = master.machine.kubectl()?;
     writes(&kubectl, "before")?;
     kubectl.run("create deployment web --image=xebec-example:1")?;
-    master.disk.fill_bytes()?;
+    fill_disk::bytes(&master.disk.path)?;
     refuses_writes(&kubectl)?;
     master.machine.kill()?;
     master.machine.program = binary()?;
     master.machine.spawn()?;
-    eventually("a Deployment is scaled down", PATIENCE, || {
+    eventually("a Deployment is scaled down", WAIT_TIMEOUT, || {
         kubectl.run("scale deployment web --replicas=0")
     })?;
-    master.disk.empty()?;
+    fill_disk::undo(&master.disk.path)?;
     writes(&kubectl, "after")?;
     // With the reserve as this version keeps it.
     master.machine.upgrade(old)?;

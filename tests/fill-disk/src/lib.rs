@@ -1,0 +1,45 @@
+//! Uses up the bytes or inodes of a small file system, with files in its directory `filler`.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{FallocateFlags, fallocate};
+
+/// More than a small file system has.
+const MAX_INODES: u32 = 1 << 16;
+
+/// Takes all bytes that are free now. Call it again to take those freed since.
+pub fn bytes(mount_point: &Path) -> io::Result<()> {
+    let path = filler(mount_point)?.join("bytes");
+    let mut file = File::options().create(true).append(true).open(path)?;
+    let mut step = 64 << 20;
+    while step >= 4096 {
+        let end = file.metadata()?.len() as i64;
+        if fallocate(&file, FallocateFlags::empty(), end, step).is_err() {
+            step /= 2;
+        }
+    }
+    while file.write_all(&[0; 1024]).is_ok() {}
+    Ok(())
+}
+
+/// Takes all inodes that are free now.
+pub fn inodes(mount_point: &Path) -> io::Result<()> {
+    let filler = filler(mount_point)?;
+    (0..MAX_INODES)
+        .map_while(|number| File::create(filler.join(number.to_string())).ok())
+        .for_each(drop);
+    Ok(())
+}
+
+/// Frees what [`bytes`] and [`inodes`] took. Fails if they took nothing.
+pub fn undo(mount_point: &Path) -> io::Result<()> {
+    fs::remove_dir_all(mount_point.join("filler"))
+}
+
+fn filler(mount_point: &Path) -> io::Result<PathBuf> {
+    let filler = mount_point.join("filler");
+    fs::create_dir_all(&filler)?;
+    Ok(filler)
+}
