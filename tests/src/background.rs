@@ -12,7 +12,7 @@ pub struct Background {
     name: String,
     child: Child,
     lines: Receiver<String>,
-    said: Vec<String>,
+    printed: Vec<String>,
 }
 
 impl Background {
@@ -37,7 +37,7 @@ impl Background {
             name,
             child,
             lines,
-            said: Vec::new(),
+            printed: Vec::new(),
         })
     }
 
@@ -49,7 +49,7 @@ impl Background {
             match self.lines.recv_timeout(left) {
                 Ok(line) => {
                     let found = line.contains(part);
-                    self.said.push(line);
+                    self.printed.push(line);
                     if found {
                         return Ok(());
                     }
@@ -58,11 +58,11 @@ impl Background {
                     bail!(
                         "{}: no {part:?} within {limit:?}: {:#?}",
                         self.name,
-                        self.said
+                        self.printed
                     )
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    bail!("{} ended without {part:?}: {:#?}", self.name, self.said)
+                    bail!("{} ended without {part:?}: {:#?}", self.name, self.printed)
                 }
             }
         }
@@ -70,8 +70,8 @@ impl Background {
 
     /// What it has said until now.
     pub fn so_far(&mut self) -> &[String] {
-        self.said.extend(self.lines.try_iter());
-        &self.said
+        self.printed.extend(self.lines.try_iter());
+        &self.printed
     }
 
     /// Asks it to end, as a terminal's Ctrl-C, and waits until it has.
@@ -88,9 +88,9 @@ impl Background {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.lines.recv_timeout(left) {
-                Ok(line) => self.said.push(line),
+                Ok(line) => self.printed.push(line),
                 Err(RecvTimeoutError::Timeout) => {
-                    bail!("{} goes on after {limit:?}: {:#?}", self.name, self.said)
+                    bail!("{} goes on after {limit:?}: {:#?}", self.name, self.printed)
                 }
                 Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -100,9 +100,9 @@ impl Background {
             status.success(),
             "{}: {status}: {:#?}",
             self.name,
-            self.said
+            self.printed
         );
-        Ok(std::mem::take(&mut self.said))
+        Ok(std::mem::take(&mut self.printed))
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// Makes them anew in this folder.
+    /// Creates them in this folder.
     pub fn write(folder: &Path) -> Result<Self> {
         let write = |name: &str, text: String| std::fs::write(folder.join(name), text);
         let key = rcgen::KeyPair::generate()?;

@@ -17,7 +17,7 @@ use crate::wait::eventually;
 /// The release of etcd 3.5 that `scripts/setup-tests.sh` installs.
 const ETCD_3_5: &str = "3.5.1";
 /// How long a first start may take on a busy machine.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whose program serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Program {
     /// The program, saying little.
     pub(crate) fn command(self) -> Result<Command> {
         let program = match self {
-            Program::Etcd34 => PathBuf::from("etcd"),
+            Program::Etcd34 => etcd_3_4("etcd")?,
             Program::Etcd35 => etcd_3_5("etcd")?,
             // Another program under the same flags, to try a part of the store without the whole binary.
             Program::Xebec => std::env::var_os("XEBEC_TEST_STORE")
@@ -55,10 +55,19 @@ impl Program {
     }
 }
 
-/// A program of etcd 3.5: `etcd` or `etcdctl`.
+/// A program of etcd 3.4: `etcd` or `etcdctl`.
+pub fn etcd_3_4(program: &str) -> Result<PathBuf> {
+    installed_etcd("3.4", program)
+}
+
+/// The same of etcd 3.5.
 pub fn etcd_3_5(program: &str) -> Result<PathBuf> {
+    installed_etcd(ETCD_3_5, program)
+}
+
+fn installed_etcd(version: &str, program: &str) -> Result<PathBuf> {
     let cache = cache().context("neither XDG_CACHE_HOME nor HOME is set")?;
-    let path = cache.join(format!("etcd-{ETCD_3_5}/{program}"));
+    let path = cache.join(format!("etcd-{version}/{program}"));
     anyhow::ensure!(
         path.is_file(),
         "{} is missing: run scripts/setup-tests.sh",
@@ -93,7 +102,7 @@ impl Etcdctl {
 
     /// The same for any endpoints.
     pub fn at_each(endpoints: &str) -> Result<Vec<Self>> {
-        let programs = [PathBuf::from("etcdctl"), etcd_3_5("etcdctl")?];
+        let programs = [etcd_3_4("etcdctl")?, etcd_3_5("etcdctl")?];
         let ctl = |program| Self {
             program,
             endpoint: endpoints.to_owned(),
@@ -125,17 +134,17 @@ impl Etcdctl {
 
     /// What it says on success.
     pub fn ok(&self, arguments: &str) -> Result<String> {
-        let said = self.run(arguments, "")?.ok();
-        said.with_context(|| format!("{} {arguments}", self.program.display()))
+        let printed = self.run(arguments, "")?.ok();
+        printed.with_context(|| format!("{} {arguments}", self.program.display()))
     }
 
     /// Runs it and compares what it says.
     pub fn check(&self, arguments: &str, input: &str, expect: &str) -> Result<()> {
-        let said = self.run(arguments, input)?.ok();
-        let said = said.with_context(|| format!("{} {arguments}", self.program.display()))?;
+        let printed = self.run(arguments, input)?.ok();
+        let printed = printed.with_context(|| format!("{} {arguments}", self.program.display()))?;
         anyhow::ensure!(
-            said == expect,
-            "etcdctl {arguments}: {said:?}, not {expect:?}"
+            printed == expect,
+            "etcdctl {arguments}: {printed:?}, not {expect:?}"
         );
         Ok(())
     }
@@ -144,8 +153,8 @@ impl Etcdctl {
     pub fn fail(&self, arguments: &str, expect: &str) -> Result<()> {
         let output = self.run(arguments, "")?;
         anyhow::ensure!(!output.success, "etcdctl {arguments} did not fail");
-        let said = output.stderr;
-        anyhow::ensure!(said.contains(expect), "etcdctl {arguments}: {said}");
+        let printed = output.stderr;
+        anyhow::ensure!(printed.contains(expect), "etcdctl {arguments}: {printed}");
         Ok(())
     }
 }
@@ -234,7 +243,7 @@ impl StoreProcess {
 
     fn let_another_lead(&self) -> Result<()> {
         let ctl = Etcdctl::all(self)?.swap_remove(0);
-        eventually("another member leads", START_LIMIT, || {
+        eventually("another member leads", START_TIMEOUT, || {
             let status = ctl.ok("endpoint status")?;
             if status.split(", ").nth(4) == Some("true") {
                 let listed = ctl.ok("member list")?;
@@ -288,7 +297,7 @@ impl StoreProcess {
     }
 
     fn wait_ready(&self) -> Result<()> {
-        eventually("the store takes connections", START_LIMIT, || {
+        eventually("the store takes connections", START_TIMEOUT, || {
             let connected = std::net::TcpStream::connect(("127.0.0.1", self.port));
             connected.map(drop).with_context(|| self.log())
         })

@@ -51,11 +51,11 @@ impl Kubectl {
     }
 
     pub fn run_with(&self, arguments: &str, input: &str) -> Result<String> {
-        let answer = self.try_run(arguments, input)?.ok();
-        answer.map_err(|error| error.context(format!("kubectl {arguments}")))
+        let response = self.try_run(arguments, input)?.ok();
+        response.map_err(|error| error.context(format!("kubectl {arguments}")))
     }
 
-    /// Runs what must fail; answers what it said on standard error.
+    /// Runs what must fail; returns what it said on standard error.
     pub fn fail(&self, arguments: &str, input: &str) -> Result<String> {
         let output = self.try_run(arguments, input)?;
         anyhow::ensure!(
@@ -94,7 +94,7 @@ pub fn kubectls() -> Vec<PathBuf> {
         std::env::split_paths(&path)
             .flat_map(|dir| {
                 let direct = dir.join(name);
-                // A versioned kubectl may lie beside the target of a link.
+                // A versioned kubectl may be beside the target of a link.
                 let beside = std::fs::canonicalize(dir.join("kubectl"))
                     .ok()
                     .and_then(|p| Some(p.parent()?.join(name)));

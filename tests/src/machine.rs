@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::cluster::{ANY_DISK, binary, clean_data_in, halt_in, provide_images};
+use crate::cluster::{NO_DISK_EVICTION, binary, clean_data_in, halt_in, provide_images};
 use crate::command::run;
 use crate::hosts::Host;
 use crate::kubectl::{Kubectl, kubectls};
@@ -14,7 +14,7 @@ use crate::process::Process;
 use crate::wait::eventually;
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A host with a process of ours and its data. Containers are cleared away when it is dropped.
 pub struct Machine {
@@ -40,14 +40,14 @@ impl Machine {
         name: &str,
         flags: &[String],
     ) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("xebec-test-").tempdir()?;
+        let directory = tempfile::tempdir()?;
         provide_images(directory.path())?;
         let mut arguments = vec![
             role.to_owned(),
             format!("--data-dir={}", directory.path().display()),
             format!("--node-name={name}"),
             format!("--node-ip={}", host.address),
-            ANY_DISK.to_owned(),
+            NO_DISK_EVICTION.to_owned(),
         ];
         arguments.extend(flags.iter().cloned());
         let mut machine = Self {
@@ -73,7 +73,7 @@ impl Machine {
         self.process.take().context("not running")?.kill()
     }
 
-    /// The whole machine ends as if it had lost power, but for what it has not written to its disk yet, and starts again.
+    /// The whole machine ends as if it had lost power, except that unsynced writes survive, and starts again.
     pub fn restart(&mut self) -> Result<()> {
         self.kill()?;
         halt_in(&self.host, self.directory.path())?;
@@ -98,7 +98,7 @@ impl Machine {
     /// The newest kubectl with this master's kubeconfig, as soon as the master has written that.
     pub fn kubectl(&mut self) -> Result<Kubectl> {
         let kubeconfig = self.kubeconfig();
-        eventually("the admin kubeconfig is written", PATIENCE, || {
+        eventually("the admin kubeconfig is written", WAIT_TIMEOUT, || {
             let process = self.process.as_mut().context("not running")?;
             if let Some(status) = process.ended()? {
                 bail!("xebec ended with {status}: {}", process.tail());
@@ -138,7 +138,7 @@ pub fn xebec(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
 
 /// Waits until so many nodes are Ready.
 pub fn ready_nodes(kubectl: &Kubectl, wanted: usize) -> Result<()> {
-    eventually("the nodes are Ready", PATIENCE, || {
+    eventually("the nodes are Ready", WAIT_TIMEOUT, || {
         let nodes = kubectl.run("get nodes --no-headers")?;
         let ready = nodes.lines().filter(|line| line.contains(" Ready "));
         ensure!(ready.count() == wanted, "{nodes}");

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use crate::wait::eventually;
 
 /// How long a process may take to end on SIGTERM.
-const STOP_LIMIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lines of a log that a failure shows.
 const SHOWN_LINES: usize = 200;
 
@@ -60,7 +60,7 @@ impl Process {
     /// SIGTERM, and waits for a clean end.
     pub fn stop(mut self) -> Result<()> {
         self.signal("TERM")?;
-        let status = eventually("it ends on SIGTERM", STOP_LIMIT, || {
+        let status = eventually("it ends on SIGTERM", STOP_TIMEOUT, || {
             self.child.try_wait()?.context("still running")
         })?;
         ensure!(status.success(), "it ended with {status}: {}", self.tail());

@@ -15,7 +15,7 @@ use crate::etcd::{Etcdctl, Program};
 use crate::process::Process;
 use crate::wait::eventually;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One member; it may be down.
 pub struct StoreMember {
@@ -60,7 +60,7 @@ impl StoreCluster {
             cluster.members[at].flags.push(flag.clone());
             cluster.start(at)?;
         }
-        cluster.await_answer(&[0, 1, 2])?;
+        cluster.await_response(&[0, 1, 2])?;
         Ok(cluster)
     }
 
@@ -127,7 +127,7 @@ impl StoreCluster {
     }
 
     pub fn etcdctl(&self, members: &[usize], arguments: &str) -> Result<String> {
-        let mut command = Command::new("etcdctl");
+        let mut command = Command::new(crate::etcd_3_4("etcdctl")?);
         command
             .env("ETCDCTL_API", "3")
             .env("ETCDCTL_ENDPOINTS", self.endpoints(members))
@@ -140,9 +140,9 @@ impl StoreCluster {
 
     /// Waits until the members serve clients. A new one may answer once before it hears that it still learns, and then
     /// refuses until it is promoted.
-    pub fn await_answer(&self, members: &[usize]) -> Result<()> {
+    pub fn await_response(&self, members: &[usize]) -> Result<()> {
         for at in members {
-            eventually("the member answers", LIMIT, || {
+            eventually("the member answers", WAIT_TIMEOUT, || {
                 self.etcdctl(&[*at], "get ready")?;
                 let status = self.etcdctl(&[*at], "endpoint status -w json")?;
                 ensure!(!status.contains(r#""isLearner":true"#), "{status}");
@@ -154,7 +154,7 @@ impl StoreCluster {
 
     /// The members as etcdctl lists them: name, and whether it is a learner.
     pub fn list(&self, at: usize) -> Result<BTreeSet<(String, String)>> {
-        let said = self.etcdctl(&[at], "member list")?;
+        let printed = self.etcdctl(&[at], "member list")?;
         let fields = |line: &str| -> Vec<String> { line.split(", ").map(str::to_owned).collect() };
         let row = |line: &str| {
             let fields = fields(line);
@@ -163,12 +163,12 @@ impl StoreCluster {
                 fields.last().cloned().unwrap_or_default(),
             )
         };
-        Ok(said.lines().map(row).collect())
+        Ok(printed.lines().map(row).collect())
     }
 
     pub fn id(&self, at: usize) -> Result<String> {
-        let said = self.etcdctl(&[at], "member list")?;
-        let own = said
+        let printed = self.etcdctl(&[at], "member list")?;
+        let own = printed
             .lines()
             .find(|line| line.contains(&self.members[at].peer));
         let id = own.and_then(|line| line.split(',').next());
@@ -189,13 +189,13 @@ impl StoreCluster {
 
     pub fn check_hashes(&self, members: &[usize]) -> Result<()> {
         // A read on each makes it catch up first.
-        self.await_answer(members)?;
-        let said = self.etcdctl(members, "endpoint hashkv")?;
-        let hashes: BTreeSet<_> = said
+        self.await_response(members)?;
+        let printed = self.etcdctl(members, "endpoint hashkv")?;
+        let hashes: BTreeSet<_> = printed
             .lines()
             .map(|line| line.rsplit(", ").next().unwrap_or_default().to_owned())
             .collect();
-        ensure!(hashes.len() == 1, "the members differ: {said}");
+        ensure!(hashes.len() == 1, "the members differ: {printed}");
         Ok(())
     }
 }

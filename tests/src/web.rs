@@ -9,7 +9,7 @@ use crate::kubectl::Kubectl;
 use crate::wait::eventually;
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A web server on every node, and a Service in front.
 pub const WEB: &str = r#"
@@ -45,7 +45,7 @@ pub fn across_nodes(kubectl: &Kubectl, nodes: &[&str]) -> Result<()> {
     let pods: Vec<&str> = list.lines().collect();
     ensure!(pods.len() == nodes.len(), "{list}");
     for pod in pods {
-        eventually("all nodes answer", PATIENCE, || {
+        eventually("all nodes answer", WAIT_TIMEOUT, || {
             let mut answers = String::new();
             for _ in 0..5 * nodes.len() {
                 answers += &kubectl.run(&format!("exec {pod} -- wget -q -O - http://web"))?;

@@ -27,14 +27,17 @@ pub async fn websocket_messages(
     if let Some(protocol) = protocol {
         request = request.header("sec-websocket-protocol", protocol);
     }
-    let answer = client.send(request.body(Body::empty())?).await?;
-    let agreed = answer.headers().get("sec-websocket-protocol");
+    let response = client.send(request.body(Body::empty())?).await?;
+    let agreed = response.headers().get("sec-websocket-protocol");
     let agreed = agreed.and_then(|value| value.to_str().ok());
-    ensure!(answer.status() == 101 && agreed == protocol, "{answer:?}");
-    messages_of(answer).await
+    ensure!(
+        response.status() == 101 && agreed == protocol,
+        "{response:?}"
+    );
+    messages_of(response).await
 }
 
-/// The same request, whose answer is to come over a WebSocket.
+/// The same request, whose response is to come over a WebSocket.
 pub fn over_websocket(request: Builder) -> Builder {
     request
         .header("connection", "Upgrade")
@@ -47,8 +50,8 @@ pub fn over_websocket(request: Builder) -> Builder {
 ///
 /// # Errors
 /// Where it breaks off.
-pub async fn messages_of(answer: Response<Body>) -> Result<Vec<Vec<u8>>> {
-    let mut stream = TokioIo::new(hyper::upgrade::on(answer).await?);
+pub async fn messages_of(response: Response<Body>) -> Result<Vec<Vec<u8>>> {
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     let mut messages = Vec::new();
     loop {
         let opcode = stream.read_u8().await.context("no end was told")? & 0xf;

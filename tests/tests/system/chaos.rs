@@ -17,12 +17,12 @@ pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
     chaos.args([command, "--data-dir"]);
     chaos.arg(directory.path().join("chaos")).args(flags);
     let output = chaos.output().context("chaos")?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     // A fresh seed is known from this alone.
-    println!("{said}");
+    println!("{printed}");
     let why = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{said}\n{why}");
-    Ok(said)
+    ensure!(output.status.success(), "{printed}\n{why}");
+    Ok(printed)
 }
 
 /// A program beside the binary.
@@ -33,8 +33,8 @@ fn built(name: &str) -> Result<PathBuf> {
 }
 
 fn chaos(flags: &[&str]) -> Result<()> {
-    let said = run_chaos("run", &[&["--minutes=0.75"], flags].concat())?;
-    contains(&said, "linearizable   holds")
+    let printed = run_chaos("run", &[&["--minutes=0.75"], flags].concat())?;
+    contains(&printed, "linearizable   holds")
 }
 
 /// The short form of the training in `packaging/training.sh`: a server that is killed writes no profile.
@@ -71,8 +71,8 @@ fn servers_of_a_benchmark_end_by_themselves() -> Result<()> {
 #[test]
 fn every_planted_bug_is_found() -> Result<()> {
     let store = format!("--program={}", built("planted-bugs")?.display());
-    let said = run_chaos("planted", &[&store, "--only-bugs"])?;
-    ensure!(said.matches("found by ").count() == 4, "{said}");
+    let printed = run_chaos("planted", &[&store, "--only-bugs"])?;
+    ensure!(printed.matches("found by ").count() == 4, "{printed}");
     Ok(())
 }
 
@@ -97,21 +97,21 @@ fn whole_masters_keep_their_promises_under_faults() -> Result<()> {
     ])
 }
 
-/// How long writes stand still is a matter of the machine, and judged by the long form.
+/// How long writes stand still is a matter of the machine, and checked by the long form.
 #[test]
 fn nothing_is_lost_with_leaders_that_are_killed_and_time_goes_forwards() -> Result<()> {
     let flags = ["--level=store", "--runs=2", "--write-limit=0"];
-    let said = run_chaos("failover", &flags)?;
-    contains(&said, "2 runs")?;
+    let printed = run_chaos("failover", &flags)?;
+    contains(&printed, "2 runs")?;
     for checker in ["linearizable", "replay", "revisions", "watches"] {
-        contains(&said, &format!("{checker:14} holds"))?;
+        contains(&printed, &format!("{checker:14} holds"))?;
     }
     Ok(())
 }
 
 #[test]
 fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
-    let said = run_chaos("power-loss", &["--points=40", "--transfer-points=8"])?;
-    contains(&said, "40 losses of power")?;
-    contains(&said, "8 losses of power of a member")
+    let printed = run_chaos("power-loss", &["--points=40", "--transfer-points=8"])?;
+    contains(&printed, "40 losses of power")?;
+    contains(&printed, "8 losses of power of a member")
 }

@@ -82,7 +82,7 @@ impl Packages {
     }
 }
 
-/// The short form of packaging, for the gate. The installer downloads from loopback; the package manager only notes what it is given.
+/// The short form of packaging, for the gate. The installer downloads from loopback; the package manager only records what it is given.
 #[test]
 fn packages_are_whole_and_the_installer_takes_no_other() -> Result<()> {
     let scratch = tempfile::tempdir()?;
@@ -114,12 +114,12 @@ fn packages_are_whole_and_the_installer_takes_no_other() -> Result<()> {
             "",
         )
     };
-    let said = install()?.ok()?;
+    let printed = install()?.ok()?;
     contains(
-        &said,
+        &printed,
         "apt-get install --yes --no-install-recommends ./xebec_",
     )?;
-    contains(&said, "xebec install server --tls-san example")?;
+    contains(&printed, "xebec install server --tls-san example")?;
 
     Packages(served).shell("echo >>$(ls *.deb)")?;
     let refused = install()?;

@@ -1,6 +1,6 @@
 //! Software that people install, which knows nothing of Xebec, runs as pods, and the leader of three masters is killed under it:
-//! an operator in Python (kopf), which a chart of helm brings with its definition, its webhook and its hooks; one in Rust (kube),
-//! which brings its own definition in two versions; Prometheus; PostgreSQL under Patroni. Needs root.
+//! an operator in Python (kopf), which a chart of helm brings with its CRD, its webhook and its hooks; one in Rust (kube),
+//! which brings its own CRD in two versions; Prometheus; PostgreSQL under Patroni. Needs root.
 
 mod fleet;
 mod harbor;
@@ -14,7 +14,7 @@ use anyhow::{Context, Result, anyhow};
 use tests::{Host, Kubectl, Machine, Network, from_conda, ready_nodes, run, token, xebec};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
 
@@ -91,7 +91,7 @@ fn all(step: fn(Software) -> (&'static str, Step), masters: &[Kubectl]) -> Resul
     })
 }
 
-/// Where the programs lie that containers get from the node: Python, and what came from conda-forge.
+/// The directories of the programs that containers get from the node: Python, and what came from conda-forge.
 fn programs() -> Result<(String, String)> {
     let prefix = "import sys; print(sys.base_prefix, end=\"\")";
     let python = run(Command::new("python3").args(["-c", prefix]), "")?.ok()?;

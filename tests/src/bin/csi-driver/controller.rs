@@ -15,7 +15,7 @@ use crate::disks::size;
 /// The smallest volume that holds a file system.
 const LEAST: u64 = 16 << 20;
 
-const ABILITIES: [rpc::Type; 6] = [
+const CAPABILITIES: [rpc::Type; 6] = [
     rpc::Type::CreateDeleteVolume,
     rpc::Type::PublishUnpublishVolume,
     rpc::Type::CreateDeleteSnapshot,
@@ -186,7 +186,7 @@ impl Controller for Plugin {
             })),
         };
         Ok(Response::new(ControllerGetCapabilitiesResponse {
-            capabilities: ABILITIES.map(capability).into(),
+            capabilities: CAPABILITIES.map(capability).into(),
         }))
     }
 

@@ -9,7 +9,7 @@ use tonic::Status;
 use crate::run;
 use crate::system::{device, mount_of};
 
-/// See the module's documentation. Everything lies in files: processes come and go, and several nodes share them.
+/// See the module's documentation. Everything is stored in files: processes come and go, and several nodes share them.
 pub struct Disks {
     data: PathBuf,
     volumes: PathBuf,
@@ -79,7 +79,7 @@ impl Disks {
         gone(fs::remove_dir_all(self.volumes.join(id)))
     }
 
-    /// Lets the image have at least so many bytes, and answers how many it has.
+    /// Lets the image have at least so many bytes, and returns how many it has.
     pub fn grow(&self, id: &str, bytes: u64) -> Result<u64, Status> {
         let image = self.volume(id)?;
         let bytes = bytes.max(size(&image)?);
@@ -119,7 +119,7 @@ impl Disks {
         ))
     }
 
-    /// Keeps what the volume holds now, and answers how large that is.
+    /// Keeps what the volume holds now, and returns how large that is.
     pub async fn take_snapshot(&self, id: &str, volume: &str) -> Result<u64, Status> {
         let (source, kept) = (self.volume(volume)?, self.snapshots.join(id));
         if !kept.exists() {

@@ -54,11 +54,11 @@ impl Faults {
     ) -> Result<Response<T>, Status> {
         let fault = self.take(call);
         self.strike(call, subject, fault, Moment::Before).await?;
-        let answer = work.await;
-        let outcome = answer.as_ref().err().map_or("ok", Status::message);
+        let response = work.await;
+        let outcome = response.as_ref().err().map_or("ok", Status::message);
         self.note(call, subject, outcome);
         self.strike(call, subject, fault, Moment::After).await?;
-        answer.map(Response::new)
+        response.map(Response::new)
     }
 
     /// The fault that waits for the call; it comes once.

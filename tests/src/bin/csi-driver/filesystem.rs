@@ -1,4 +1,4 @@
-//! The file systems of volumes: ext4, and xfs where that has room. Only xfs grows while it is mounted on machines that take
+//! The file systems of volumes: ext4, and xfs where the volume is large enough. Only xfs grows while it is mounted on machines that take
 //! CAP_SYS_RESOURCE from their processes.
 
 use std::path::Path;
@@ -36,7 +36,7 @@ pub async fn mount(device: &str, bytes: u64, target: &Path) -> Result<(), Status
         run!("mount", "-o", "nouuid", device, target).await?;
         return grow(device).await;
     }
-    // It ends with an error also when it has mended something.
+    // It ends with an error also when it has repaired something.
     let _ = run!("e2fsck", "-f", "-p", device).await;
     run!("resize2fs", device).await?;
     run!("mount", device, target).await.map(drop)

@@ -1,7 +1,7 @@
 //! A CSI driver for tests: its volumes are image files in a folder, which nodes of one machine share.
 //!
 //! `plugin` serves CSI on a socket and registers with the agent of its node. `controller` does for the cluster what upstream's
-//! external-provisioner, -attacher, -resizer and -snapshotter do: it follows claims, attachments and snapshots, and calls the
+//! external-provisioner, -attacher, -resizer and -snapshotter do: it watches claims, attachments and snapshots, and calls the
 //! plugin. A test makes calls fail by [`faults`], and reads what was called in the journal.
 
 mod controller;

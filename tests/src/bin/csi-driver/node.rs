@@ -13,7 +13,7 @@ use crate::disks::size;
 use crate::system::{device, mounts_at};
 use crate::{Plugin, filesystem, run};
 
-const ABILITIES: [rpc::Type; 5] = [
+const CAPABILITIES: [rpc::Type; 5] = [
     rpc::Type::StageUnstageVolume,
     rpc::Type::GetVolumeStats,
     rpc::Type::ExpandVolume,
@@ -32,7 +32,7 @@ fn is_block(capability: Option<&VolumeCapability>) -> bool {
     matches!(form, Some(AccessType::Block(_)))
 }
 
-/// Writes what the agent tells of the pod into files, one for each piece.
+/// Writes what the agent passes about the pod into files, one for each piece.
 fn write_context(folder: &Path, context: &BTreeMap<String, String>) -> Result<(), Status> {
     std::fs::create_dir_all(folder)?;
     for (key, value) in context {
@@ -150,8 +150,12 @@ impl Plugin {
 
     async fn usage(&self, request: &NodeGetVolumeStatsRequest) -> Result<Vec<VolumeUsage>, Status> {
         let columns = "--output=size,used,avail,itotal,iused,iavail";
-        let said = run!("df", "--block-size=1", columns, &request.volume_path).await?;
-        let numbers = said.lines().last().unwrap_or_default().split_whitespace();
+        let printed = run!("df", "--block-size=1", columns, &request.volume_path).await?;
+        let numbers = printed
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .split_whitespace();
         let numbers: Vec<i64> = numbers.filter_map(|number| number.parse().ok()).collect();
         let units = [volume_usage::Unit::Bytes, volume_usage::Unit::Inodes];
         let usage = |(unit, amounts): (volume_usage::Unit, &[i64])| VolumeUsage {
@@ -271,7 +275,7 @@ impl Node for Plugin {
             })),
         };
         Ok(Response::new(NodeGetCapabilitiesResponse {
-            capabilities: ABILITIES.map(capability).into(),
+            capabilities: CAPABILITIES.map(capability).into(),
         }))
     }
 

@@ -1,4 +1,4 @@
-//! What upstream's sidecars do beside a driver: they turn objects of the API into calls, and answers into objects.
+//! What upstream's sidecars do beside a driver: they turn objects of the API into calls, and responses into objects.
 
 mod attach;
 mod provision;
@@ -30,9 +30,9 @@ use xebec_proto::csi::volume_capability::access_mode::Mode;
 use xebec_proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 
 /// How long the driver may take for a call.
-const CALL_LIMIT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after an error it is tried again.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Sidecars {
     driver: String,
@@ -61,7 +61,7 @@ pub async fn run(driver: &str, socket: &Path, kubeconfig: &Path) -> Result<()> {
     let sidecars = Arc::new(Sidecars {
         driver: driver.into(),
         client: Client::try_from(config)?,
-        channel: endpoint.timeout(CALL_LIMIT).connect_lazy(),
+        channel: endpoint.timeout(CALL_TIMEOUT).connect_lazy(),
     });
     let client = &sidecars.client;
     let claims: Api<PersistentVolumeClaim> = Api::all(client.clone());
@@ -116,7 +116,7 @@ async fn follow<K, F>(
     controller
         .run(
             reconcile,
-            |_, _, _| Action::requeue(AGAIN),
+            |_, _, _| Action::requeue(RETRY_INTERVAL),
             sidecars.clone(),
         )
         .for_each(|done| async move {
@@ -140,7 +140,7 @@ impl Sidecars {
         ControllerClient::new(self.channel.clone())
     }
 
-    /// Objects of a kind that the definitions of snapshots bring, in one namespace or in all.
+    /// Objects of a kind that the CRDs of snapshots bring, in one namespace or in all.
     fn snapshots(&self, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
         let (client, kind) = (self.client.clone(), snapshot_kind(kind));
         match namespace {

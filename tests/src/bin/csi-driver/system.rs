@@ -5,18 +5,18 @@ use std::path::Path;
 
 use tonic::Status;
 
-/// Runs a program and answers what it says.
+/// Runs a program and returns what it says.
 pub async fn run(program: &str, arguments: &[&OsStr]) -> Result<String, Status> {
     let output = tokio::process::Command::new(program)
         .args(arguments)
         .output()
         .await?;
-    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    let printed = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match output.status.success() {
-        true => Ok(said(&output.stdout)),
+        true => Ok(printed(&output.stdout)),
         false => Err(Status::internal(format!(
             "{program}: {}",
-            said(&output.stderr)
+            printed(&output.stderr)
         ))),
     }
 }

@@ -1,4 +1,4 @@
-//! What a fleet is, in both versions, and the way from one to the other.
+//! What a fleet is, in both versions, and the conversion between them.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::core::crd::{MergeError, merge_crds};
@@ -63,7 +63,7 @@ mod old {
     }
 }
 
-/// Both versions in one definition; conversion is not in it yet.
+/// Both versions in one CRD; conversion is not in it yet.
 pub fn definition() -> Result<CustomResourceDefinition, MergeError> {
     merge_crds(vec![Fleet::crd(), old::Fleet::crd()], "v1")
 }

@@ -1,8 +1,8 @@
-//! An operator as people write them in Rust, unaware of Xebec; a test runs it as a pod. It brings its own definition in two
-//! versions and converts between them, completes and judges what is written, and keeps a roster beside each fleet.
+//! An operator as people write them in Rust, unaware of Xebec; a test runs it as a pod. It brings its own CRD in two
+//! versions and converts between them, defaults and validates what is written, and keeps a roster beside each fleet.
 
 mod fleet;
-mod keep;
+mod reconcile;
 mod register;
 mod reviews;
 mod serve;
@@ -21,7 +21,7 @@ async fn main() -> Result<()> {
     register::all(&client, &namespace, &certificate.pem).await?;
     println!("registered");
     tokio::select! {
-        () = keep::run(client) => Ok(()),
+        () = reconcile::run(client) => Ok(()),
         ended = server => ended?,
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the cluster of the operator, server-side applied as often as it starts: its definition, and where its webhooks are.
+//! Registers the operator, server-side applied as often as it starts: its CRD, and where its webhooks are.
 
 use anyhow::Result;
 use base64::Engine;
@@ -42,9 +42,9 @@ pub async fn all(client: &Client, namespace: &str, authority: &str) -> Result<()
     completing
         .patch(SERVICE, &ours, &Patch::Apply(&wanted))
         .await?;
-    let judging: Api<ValidatingWebhookConfiguration> = Api::all(client.clone());
-    let wanted = configuration("ValidatingWebhookConfiguration", &at("/judge"));
-    judging
+    let validating: Api<ValidatingWebhookConfiguration> = Api::all(client.clone());
+    let wanted = configuration("ValidatingWebhookConfiguration", &at("/validate"));
+    validating
         .patch(SERVICE, &ours, &Patch::Apply(&wanted))
         .await?;
     Ok(())

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::fleet::{Fleet, convert};
 
-/// The answer to a review that was sent to this path; none where nothing is.
+/// The response to a review that was sent to this path; none where nothing is.
 pub fn answer(path: &str, review: &[u8]) -> Option<serde_json::Result<Vec<u8>>> {
     let parsed = |answer: fn(AdmissionRequest<Fleet>) -> AdmissionResponse| {
         let review: AdmissionReview<Fleet> = serde_json::from_slice(review)?;
@@ -19,7 +19,7 @@ pub fn answer(path: &str, review: &[u8]) -> Option<serde_json::Result<Vec<u8>>> 
     };
     match path {
         "/complete" => Some(parsed(complete)),
-        "/judge" => Some(parsed(judge)),
+        "/validate" => Some(parsed(validate)),
         "/convert" => Some(converted(review)),
         _ => None,
     }
@@ -40,7 +40,7 @@ fn complete(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
 }
 
 /// One ship must not lead.
-fn judge(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
+fn validate(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     let response = AdmissionResponse::from(&request);
     let flagship = request.object.and_then(|fleet| fleet.spec.flagship);
     match flagship.as_deref() {

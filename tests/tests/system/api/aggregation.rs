@@ -12,12 +12,12 @@ use base64::engine::general_purpose::STANDARD;
 use tests::{Background, Cluster, Host, Kubectl, Network, Process, contains, eventually};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SERVER: &str = include_str!("aggregation/server.py");
 const CLIENT_CA: &str = "get configmap -n kube-system extension-apiserver-authentication \
                          -o 'jsonpath={.data.requestheader-client-ca-file}'";
 
-/// Starts the other server with what it needs to know whom to believe; answers the certificate by which it is known.
+/// Starts the other server with what it needs to know whom to trust; returns the certificate by which it is known.
 fn serve(host: &Host, directory: &Path, client_ca: &str) -> Result<(Process, String)> {
     let pair = rcgen::generate_simple_self_signed(vec!["things.default.svc".into()])?;
     let file = |name: &str| directory.join(name);
@@ -75,11 +75,11 @@ fn another_servers_objects_are_like_any_other() -> Result<()> {
     let host = network.host(2)?;
     let client_ca = kubectl.run(CLIENT_CA)?;
     let (server, certificate) = serve(&host, cluster.data_dir(), &client_ca)?;
-    let said = kubectl.run_with("apply -f -", &registration(&host, &certificate))?;
-    ensure!(!said.contains("no effect"), "{said}");
+    let printed = kubectl.run_with("apply -f -", &registration(&host, &certificate))?;
+    ensure!(!printed.contains("no effect"), "{printed}");
     kubectl.run("wait apiservice/v1.things.io --for=condition=Available --timeout=60s")?;
 
-    eventually("discovery has the things", PATIENCE, || {
+    eventually("discovery has the things", WAIT_TIMEOUT, || {
         contains(&kubectl.run("api-resources")?, "things.io/v1")
     })?;
     let create = "create --validate=false -f -";
@@ -90,11 +90,11 @@ fn another_servers_objects_are_like_any_other() -> Result<()> {
         "kubernetes-admin",
     )?;
     let mut watch = Background::start(&mut kubectl.command("get things --watch -o name"))?;
-    watch.says("first", PATIENCE)?;
+    watch.says("first", WAIT_TIMEOUT)?;
     kubectl.run_with(create, &thing("second", ""))?;
-    watch.says("second", PATIENCE)?;
+    watch.says("second", WAIT_TIMEOUT)?;
     contains(&shouted(&kubectl)?, "HELLO")?;
-    // Who has no rights here is not asked about there.
+    // A request that is not authorized here is not forwarded.
     let refused = kubectl.fail("get things --as=jane", "")?;
     contains(&refused, "cannot list resource \"things\"")?;
 
@@ -115,11 +115,11 @@ fn another_servers_objects_are_like_any_other() -> Result<()> {
 /// What the other server answers on a connection that it has taken over.
 fn shouted(kubectl: &Kubectl) -> Result<String> {
     let mut proxy = Background::start(&mut kubectl.command("proxy --port=0"))?;
-    proxy.says("Starting to serve on ", PATIENCE)?;
-    let said = proxy.so_far().join("\n");
-    let address = said.trim().rsplit(' ').next().unwrap_or_default();
+    proxy.says("Starting to serve on ", WAIT_TIMEOUT)?;
+    let printed = proxy.so_far().join("\n");
+    let address = printed.trim().rsplit(' ').next().unwrap_or_default();
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     let path = "/apis/things.io/v1/namespaces/default/things/first/shout";
     let asked = "Host: localhost\r\nConnection: Upgrade\r\nUpgrade: shout\r\n\r\n";
     stream.write_all(format!("GET {path} HTTP/1.1\r\n{asked}").as_bytes())?;
@@ -132,19 +132,19 @@ fn shouted(kubectl: &Kubectl) -> Result<String> {
     }
     contains(&String::from_utf8_lossy(&head), "101 Switching Protocols")?;
     stream.write_all(b"hello\n")?;
-    let mut answer = [0; 5];
-    stream.read_exact(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = [0; 5];
+    stream.read_exact(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// What belongs to something goes with it, and what lies in a namespace goes with that.
+/// What belongs to something goes with it, and what is in a namespace goes with that.
 fn controllers_look_after_them(kubectl: &Kubectl, create: &str) -> Result<()> {
     kubectl.run("create configmap owner")?;
     let uid = kubectl.run("get configmap owner -o jsonpath={.metadata.uid}")?;
     let owner = format!("{{apiVersion: v1, kind: ConfigMap, name: owner, uid: {uid}}}");
     kubectl.run_with(create, &thing("owned", &owner))?;
     kubectl.run("delete configmap owner")?;
-    eventually("the owned thing is gone", PATIENCE, || {
+    eventually("the owned thing is gone", WAIT_TIMEOUT, || {
         let things = kubectl.run("get things -o name")?;
         ensure!(
             !things.contains("owned") && things.contains("first"),

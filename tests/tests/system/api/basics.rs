@@ -144,9 +144,9 @@ fn tools_find_what_they_look_at() -> Result<()> {
     contains(&kubectl.run("cluster-info")?, "is running at")
 }
 
-/// What a person gets wrong, with the answer that Kubernetes gives.
+/// What a person gets wrong, with the response that Kubernetes gives.
 #[test]
-fn bad_input_gets_kubernetes_own_answers() -> Result<()> {
+fn bad_input_gets_kubernetes_own_responses() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     contains(
@@ -218,10 +218,10 @@ fn too_large(kubectl: &Kubectl) -> Result<()> {
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"},
         "data": {"a": "x".repeat(4 << 20)},
     });
-    let said = kubectl.fail("create -f -", &object.to_string())?;
+    let printed = kubectl.fail("create -f -", &object.to_string())?;
     ensure!(
-        said.contains("Request entity too large") || said.contains("request is too large"),
-        "{said}"
+        printed.contains("Request entity too large") || printed.contains("request is too large"),
+        "{printed}"
     );
     Ok(())
 }
@@ -277,9 +277,9 @@ fn a_start_that_cannot_work_says_why_in_one_line() -> Result<()> {
             .arg("--log-level=error")
             .output()?;
         ensure!(!output.status.success(), "it started");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let last = said.lines().last().unwrap_or_default().to_owned();
-        ensure!(last.starts_with("error: "), "{said}");
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        let last = printed.lines().last().unwrap_or_default().to_owned();
+        ensure!(last.starts_with("error: "), "{printed}");
         Ok(last)
     };
     let other = tempfile::tempdir()?;

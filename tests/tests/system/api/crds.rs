@@ -1,5 +1,5 @@
-//! Definitions of custom resources as real software ships them, megabytes of them: each is applied as people apply it, becomes
-//! Established and takes an object in each of its versions. They lie beside the project; without them there is nothing to test.
+//! CRDs as real software ships them, megabytes of them: each is applied as people apply it, becomes
+//! Established and takes an object in each of its versions. They are outside data; without them there is nothing to test.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn files() -> Result<Vec<PathBuf>> {
 }
 
 #[test]
-fn definitions_of_real_software_are_served() -> Result<()> {
+fn crds_of_real_software_are_served() -> Result<()> {
     let files = files()?;
     if files.is_empty() {
         return Ok(());
@@ -61,7 +61,7 @@ fn definitions_of_real_software_are_served() -> Result<()> {
     take_objects(&kubectl, &established(&kubectl)?)
 }
 
-/// All definitions, as soon as each is.
+/// All CRDs, as soon as each is.
 fn established(kubectl: &Kubectl) -> Result<Vec<Value>> {
     eventually("all are Established", Duration::from_secs(60), || {
         let mut list: Value = serde_json::from_str(&kubectl.run("get crd -o json")?)?;

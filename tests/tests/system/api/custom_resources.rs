@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, contains, kubectls, run};
 
-const DEFINITION: &str = include_str!("../software/harbor/crds/harbors.yaml");
+const CRD: &str = include_str!("../software/harbor/crds/harbors.yaml");
 
 const HARBOR: &str = r#"
 apiVersion: sea.example/v1
@@ -23,7 +23,7 @@ fn every_kubectl_works_with_custom_resources() -> Result<()> {
 }
 
 fn day(kubectl: &Kubectl) -> Result<()> {
-    kubectl.run_with("apply -f -", DEFINITION)?;
+    kubectl.run_with("apply -f -", CRD)?;
     kubectl.run("wait --for=condition=Established crd/harbors.sea.example --timeout=60s")?;
     contains(&kubectl.run_with("apply -f -", HARBOR)?, "home created")?;
     contains(&kubectl.run_with("apply -f -", HARBOR)?, "home unchanged")?;
@@ -32,7 +32,7 @@ fn day(kubectl: &Kubectl) -> Result<()> {
     contains(&difference, "+  berths: 4")?;
     contains(&kubectl.run_with("apply -f -", &larger)?, "home configured")?;
     changes(kubectl)?;
-    refusals(kubectl)?;
+    rejections(kubectl)?;
     for (asked, part) in [
         ("get hb", "NAME   BERTHS   FREE\nhome   7        2"),
         ("get sea -l coast=west -o name", "harbor.sea.example/home"),
@@ -64,7 +64,7 @@ fn changes(kubectl: &Kubectl) -> Result<()> {
 }
 
 /// What a harbor must not be, and in which words kubectl says so.
-fn refusals(kubectl: &Kubectl) -> Result<()> {
+fn rejections(kubectl: &Kubectl) -> Result<()> {
     for (from, to, why) in [
         (
             "berths: 3",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Certificates, Cluster, Process, binary, contains, eventually, free_port, run, xebec};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Form = fn(&str) -> Vec<u8>;
 const FORMS: [Form; 3] = [
@@ -106,7 +106,7 @@ fn a_store_and_its_client_read_their_files_in_every_form() -> Result<()> {
         let line = format!(
             "snapshot save saved --endpoints {client} --cacert ca.crt --cert client.crt --key client.key"
         );
-        eventually("a snapshot is saved", PATIENCE, || {
+        eventually("a snapshot is saved", WAIT_TIMEOUT, || {
             run(&mut in_folder(folder, &line)?, "")?.ok()
         })?;
         ensure!(folder.join("007.etcd").is_dir());
@@ -126,9 +126,9 @@ fn a_wrong_value_names_its_key() -> Result<()> {
         ("server", "https-port: 70000", "--https-port was set by wrong.yaml"),
         ("server", "htps-port: 1", "--htps-port was set by wrong.yaml"),
         ("server", "disable-agent: perhaps", "--disable-agent was set by wrong.yaml"),
-        ("server", "etcd-snapshot-schedule-cron: 0 0 30 2 *", "that time never comes"),
-        ("store", "{cert-file: server.key, key-file: server.key}", "--cert-file: server.key holds no whole certificate"),
-        ("store", "{cert-file: server.crt, key-file: server.crt}", "--key-file: server.crt holds no private key"),
+        ("server", "etcd-snapshot-schedule-cron: 0 0 30 2 *", "this schedule never fires"),
+        ("store", "{cert-file: server.key, key-file: server.key}", "--cert-file: server.key contains no complete certificate"),
+        ("store", "{cert-file: server.crt, key-file: server.crt}", "--key-file: server.crt contains no private key"),
         ("store", "{cert-file: server.crt, key-file: client.key}", "--key-file: client.key is not the key of --cert-file"),
         ("store", "{cert-file: server.crt, key-file: server.key, trusted-ca-file: none}", "--trusted-ca-file: cannot read none"),
     ];

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tests::{Cluster, eventually_async};
 
 /// What a machine with two busy cores may take for anything in here.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn config_map(name: &str, data: &str) -> ConfigMap {
     ConfigMap {
@@ -31,8 +31,8 @@ fn config_map(name: &str, data: &str) -> ConfigMap {
 }
 
 /// The reason of an error that the API answered.
-fn reason<T>(answer: Result<T, Error>) -> Result<(u16, String)> {
-    match answer {
+fn reason<T>(reply: Result<T, Error>) -> Result<(u16, String)> {
+    match reply {
         Err(Error::Api(status)) => Ok((status.code, status.reason.clone())),
         Err(error) => Err(error.into()),
         Ok(_) => anyhow::bail!("it did not fail"),
@@ -40,7 +40,7 @@ fn reason<T>(answer: Result<T, Error>) -> Result<(u16, String)> {
 }
 
 #[tokio::test]
-async fn typed_objects_make_the_round() -> Result<()> {
+async fn typed_objects_round_trip() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let version = client.apiserver_version().await?;
@@ -79,8 +79,8 @@ async fn typed_objects_make_the_round() -> Result<()> {
     paged_list(&api).await?;
     let missing = api.get("missing").await;
     ensure!(reason(missing)? == (404, "NotFound".to_owned()));
-    let answer = api.delete("b", &DeleteParams::default()).await?;
-    let status = answer.right().context("a Status")?;
+    let reply = api.delete("b", &DeleteParams::default()).await?;
+    let status = reply.right().context("a Status")?;
     ensure!(status.status == Some(StatusSummary::Success), "{status:?}");
     let selected = ListParams::default().labels("app=test");
     api.delete_collection(&DeleteParams::default(), &selected)
@@ -133,7 +133,7 @@ async fn namespace_goes_with_its_content(client: &Client) -> Result<()> {
     namespaces
         .delete("doomed", &DeleteParams::default())
         .await?;
-    eventually_async("the namespace is gone", PATIENCE, || async {
+    eventually_async("the namespace is gone", WAIT_TIMEOUT, || async {
         ensure!(namespaces.get_opt("doomed").await?.is_none());
         Ok(())
     })
@@ -164,7 +164,7 @@ async fn watches_resume_after_kill() -> Result<()> {
         }
         // Three of five are seen before the server dies: the others must come after its return.
         for _ in 0..3 {
-            let event = tokio::time::timeout(PATIENCE, watch.try_next()).await??;
+            let event = tokio::time::timeout(WAIT_TIMEOUT, watch.try_next()).await??;
             note(event.context("the watch goes on")?, &mut version, &mut seen)?;
         }
         cluster.kill()?;
@@ -173,7 +173,7 @@ async fn watches_resume_after_kill() -> Result<()> {
         cluster.wait_ready()?;
         let mut watch = Box::pin(api.watch(&parameters, &version).await?);
         for _ in 3..5 {
-            let event = tokio::time::timeout(PATIENCE, watch.try_next()).await??;
+            let event = tokio::time::timeout(WAIT_TIMEOUT, watch.try_next()).await??;
             note(event.context("the watch goes on")?, &mut version, &mut seen)?;
         }
     }
@@ -244,9 +244,9 @@ fn resident_mib(pid: u32) -> Result<u64> {
     Ok(kib >> 10)
 }
 
-/// A body in a language that the API does not speak, and an answer asked for in one.
+/// A body in a language that the API does not speak, and a response asked for in one.
 #[tokio::test]
-async fn media_types_that_nobody_speaks_are_named() -> Result<()> {
+async fn unsupported_media_types_are_named() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let ask = async |method: &str, content: &str, accept: &str, body: &str| -> Result<Value> {

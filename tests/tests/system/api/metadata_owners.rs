@@ -52,27 +52,27 @@ const MARKS: &[(&str, End)] = &[
     ("authorization.k8s.io/reason", NoMark),
     (
         "autoscaling.alpha.kubernetes.io/behavior",
-        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
+        By("control-plane/validation/src/hpa_annotations.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/conditions",
-        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
+        By("control-plane/validation/src/hpa_annotations.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/current-metrics",
-        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
+        By("control-plane/validation/src/hpa_annotations.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/metrics",
-        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
+        By("control-plane/validation/src/hpa_annotations.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/scale-down-tolerance",
-        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
+        By("control-plane/validation/src/hpa_annotations.rs"),
     ),
     (
         "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
-        By("control-plane/api-server/src/registry/conversion/autoscaling.rs"),
+        By("control-plane/validation/src/hpa_annotations.rs"),
     ),
     ("batch.kubernetes.io/controller-uid", WithObject),
     (

@@ -40,7 +40,7 @@ fn wrap<T: Message>(api_version: &str, kind: &str, object: &T) -> Vec<u8> {
     [b"k8s\0".to_vec(), envelope.encode_to_vec()].concat()
 }
 
-/// The kind of what lies in an envelope, and the object.
+/// The kind of what is in an envelope, and the object.
 fn unwrap<T: Message + Default>(bytes: &[u8]) -> Result<(String, T)> {
     let bytes = bytes.strip_prefix(b"k8s\0").context("no protobuf")?;
     let envelope = Unknown::decode(bytes)?;
@@ -70,10 +70,13 @@ impl ProtobufClient {
         path: &str,
         body: Vec<u8>,
     ) -> Result<(StatusCode, T)> {
-        let answer = self.send(method, path, body).await?;
-        let code = answer.status();
-        ensure!(answer.headers()["content-type"] == MEDIA_TYPE, "{answer:?}");
-        let body = answer.into_body().collect().await?.to_bytes();
+        let response = self.send(method, path, body).await?;
+        let code = response.status();
+        ensure!(
+            response.headers()["content-type"] == MEDIA_TYPE,
+            "{response:?}"
+        );
+        let body = response.into_body().collect().await?.to_bytes();
         Ok((code, unwrap(&body)?.1))
     }
 
@@ -194,7 +197,7 @@ async fn typed_clients_need_nothing_but_protobuf() -> Result<()> {
     );
 
     removal(&client).await?;
-    refusals(&client).await
+    rejections(&client).await
 }
 
 async fn both_pods_are_told(watch: &mut Body) -> Result<()> {
@@ -251,7 +254,7 @@ async fn removal(client: &ProtobufClient) -> Result<()> {
     Ok(())
 }
 
-async fn refusals(client: &ProtobufClient) -> Result<()> {
+async fn rejections(client: &ProtobufClient) -> Result<()> {
     let path = format!("{DEPLOYMENTS}/missing");
     let (code, status) = client
         .call::<Status>(Method::GET, &path, Vec::new())

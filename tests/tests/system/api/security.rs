@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tests::{Cluster, binary, contains, eventually, eventually_async, run};
 
 /// What a machine with two busy cores may take for anything in here.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Text that must be nowhere on the disk, and text that is there.
 const MARKER: &str = "a-value-that-nobody-may-find";
 const CONTROL: &str = "a-value-that-anybody-may-find";
@@ -47,8 +47,14 @@ fn secrets_are_encrypted_on_the_disk_and_their_key_can_be_changed() -> Result<()
     let encoded = STANDARD.encode(MARKER);
     let server = cluster.data_dir().join("server");
     ensure!(found_below(&server, CONTROL)?, "the search finds nothing");
-    ensure!(!found_below(&server, MARKER)?, "the secret lies open");
-    ensure!(!found_below(&server, &encoded)?, "the secret lies open");
+    ensure!(
+        !found_below(&server, MARKER)?,
+        "the secret is stored in plaintext"
+    );
+    ensure!(
+        !found_below(&server, &encoded)?,
+        "the secret is stored in plaintext"
+    );
 
     let status = xebec(&cluster, &["secrets-encrypt", "status"])?;
     contains(&status, "key1  Active")?;
@@ -101,7 +107,7 @@ fn modes(server: &Path) -> Result<()> {
 /// Writes are recorded with who made them, reads of Secrets too, contents never.
 fn audit(kubectl: &tests::Kubectl, server: &Path) -> Result<()> {
     let event = |verb: &str, resource: &str| {
-        eventually("the audit log has the event", PATIENCE, || {
+        eventually("the audit log has the event", WAIT_TIMEOUT, || {
             let text = std::fs::read_to_string(server.join("audit.log"))?;
             let mut events = text.lines().map(serde_json::from_str::<Value>);
             let wanted = |e: &Value| e["verb"] == verb && e["objectRef"]["resource"] == resource;
@@ -184,23 +190,23 @@ async fn refused(
     code: u16,
     expect: &str,
 ) -> Result<()> {
-    let answer = ask(client, method, path, body).await;
+    let response = ask(client, method, path, body).await;
     let expect = Err((code, expect.to_owned()));
     ensure!(
-        answer == expect,
-        "{method} {path}: {answer:?}, expected {expect:?}"
+        response == expect,
+        "{method} {path}: {response:?}, expected {expect:?}"
     );
     Ok(())
 }
 
 async fn allowed(client: &Client, method: &str, path: &str, body: Value) -> Result<Value> {
-    let answer = ask(client, method, path, body).await;
-    let text = answer.map_err(|why| anyhow::anyhow!("{method} {path}: {why:?}"))?;
+    let response = ask(client, method, path, body).await;
+    let text = response.map_err(|why| anyhow::anyhow!("{method} {path}: {why:?}"))?;
     Ok(serde_json::from_str(&text).unwrap_or(Value::String(text)))
 }
 
 #[tokio::test]
-async fn strangers_see_little_and_tokens_are_trusted_by_their_signature() -> Result<()> {
+async fn anonymous_users_see_little_and_tokens_are_trusted_by_their_signature() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let stranger = client(&cluster, json!({})).await?;
     for path in ["/healthz", "/livez", "/readyz", "/version"] {
@@ -235,13 +241,14 @@ async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<(
     let token = xebec(cluster, &["token", "create"])?;
     let (_, bootstrap) = token.trim().split_once("::").context("a token")?;
     let (id, secret) = bootstrap.split_once('.').context("a token")?;
-    let (kubeconfig, signature) = eventually_async("cluster-info is signed", PATIENCE, || async {
-        let map = allowed(stranger, "GET", path, Value::Null).await?;
-        let text = |key: &str| map["data"][key].as_str().map(str::to_owned);
-        let signature = text(&format!("jws-kubeconfig-{id}")).context("not yet")?;
-        Ok((text("kubeconfig").context("a kubeconfig")?, signature))
-    })
-    .await?;
+    let (kubeconfig, signature) =
+        eventually_async("cluster-info is signed", WAIT_TIMEOUT, || async {
+            let map = allowed(stranger, "GET", path, Value::Null).await?;
+            let text = |key: &str| map["data"][key].as_str().map(str::to_owned);
+            let signature = text(&format!("jws-kubeconfig-{id}")).context("not yet")?;
+            Ok((text("kubeconfig").context("a kubeconfig")?, signature))
+        })
+        .await?;
     let (header, tag) = signature.split_once("..").context("a detached signature")?;
     let decoded: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header)?)?;
     ensure!(decoded == json!({"alg": "HS256", "kid": id}), "{decoded}");
@@ -260,7 +267,7 @@ async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<(
     let id = bootstrap.split('.').next().context("a token")?;
     eventually_async(
         "the expired token is deleted, and its signature",
-        PATIENCE,
+        WAIT_TIMEOUT,
         || async {
             let listed = xebec(cluster, &["token", "list"])?;
             ensure!(!listed.contains(id), "{listed}");
@@ -308,12 +315,13 @@ async fn node(cluster: &Cluster, admin: &Client, name: &str) -> Result<(Client, 
     let pem = request_for(name, &key)?;
     allowed(&joining, "POST", REQUESTS, signing_request(name, &pem)).await?;
     let path = format!("{REQUESTS}/{name}");
-    let certificate = eventually_async("the node's certificate is signed", PATIENCE, || async {
-        let request = allowed(admin, "GET", &path, Value::Null).await?;
-        let certificate = request["status"]["certificate"].as_str();
-        Ok(certificate.context("not yet")?.to_owned())
-    })
-    .await?;
+    let certificate =
+        eventually_async("the node's certificate is signed", WAIT_TIMEOUT, || async {
+            let request = allowed(admin, "GET", &path, Value::Null).await?;
+            let certificate = request["status"]["certificate"].as_str();
+            Ok(certificate.context("not yet")?.to_owned())
+        })
+        .await?;
     let user = json!({"client-certificate-data": certificate, "client-key-data": STANDARD.encode(key.serialize_pem())});
     Ok((client(cluster, user).await?, pem))
 }
@@ -342,7 +350,7 @@ async fn a_nodes_certificate_is_good_for_its_own_things_only() -> Result<()> {
         allowed(&admin, "POST", &format!("{space}/secrets"), secret).await?;
     }
     let pods = format!("{space}/pods");
-    eventually_async("the namespace has its account", PATIENCE, || async {
+    eventually_async("the namespace has its account", WAIT_TIMEOUT, || async {
         allowed(&admin, "POST", &pods, pod("pod-a", "node-a", "of-a")).await
     })
     .await?;
@@ -350,19 +358,21 @@ async fn a_nodes_certificate_is_good_for_its_own_things_only() -> Result<()> {
 
     others_objects(&a, space).await?;
     others_names(&b, &request_of_a).await?;
-    // Without its pod, and without its Node object, a node has no way to what the pod needed.
+    // Without its pod, and without its Node object, a node has no access to what the pod needed.
     let now = json!({"gracePeriodSeconds": 0});
     let own = format!("{pods}/pod-a/eviction");
     allowed(&a, "POST", &own, eviction("pod-a")).await?;
     allowed(&admin, "DELETE", "/api/v1/nodes/node-a", Value::Null).await?;
     allowed(&admin, "DELETE", &format!("{pods}/pod-a"), now).await?;
-    // Rights are decided from what the server has seen, which may be a moment behind.
+    // Permissions are decided from what the server has seen, which may be a moment behind.
     let secret = format!("{space}/secrets/of-a");
     let expect = "secrets \"of-a\" is forbidden: User \"system:node:node-a\" cannot get resource \"secrets\" in API group \"\" \
                   in the namespace \"default\": no relationship found between node 'node-a' and this object";
-    eventually_async("the node has no way to the Secret", PATIENCE, || async {
-        refused(&a, "GET", &secret, Value::Null, 403, expect).await
-    })
+    eventually_async(
+        "the node has no way to the Secret",
+        WAIT_TIMEOUT,
+        || async { refused(&a, "GET", &secret, Value::Null, 403, expect).await },
+    )
     .await
 }
 
@@ -461,7 +471,7 @@ async fn volume_of(admin: &Client, space: &str, name: &str, node: &str) -> Resul
     let mut pod = pod(name, node, "none");
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
     let pods = format!("{space}/pods");
-    eventually_async("the namespace has its account", PATIENCE, || async {
+    eventually_async("the namespace has its account", WAIT_TIMEOUT, || async {
         allowed(admin, "POST", &pods, pod.clone()).await
     })
     .await?;

@@ -3,6 +3,7 @@
 mod fresh;
 mod procedures;
 mod rpm;
+mod tutorial;
 mod upgrade;
 
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Network, bare, binary, block, contains, eventually, nothing_left_out};
 
 use crate::packages::Packages;
-use fresh::{Fresh, PATIENCE};
+use fresh::{FreshMachine, WAIT_TIMEOUT};
 
 const README: &str = "README.md";
 const INSTALL: &str = "docs/install.md";
@@ -27,23 +28,23 @@ struct Reader {
 }
 
 impl Reader {
-    fn lines(&mut self, machine: &Fresh, lines: &[String]) -> Result<String> {
+    fn lines(&mut self, machine: &FreshMachine, lines: &[String]) -> Result<String> {
         self.run.extend(lines.iter().map(|line| bare(line)));
         let script = lines
             .join("\n")
             .replace("MASTER", &self.master)
             .replace("K10…", self.token.trim());
-        let said = machine.run(&script)?;
-        println!("$ {script}\n{said}");
-        Ok(said)
+        let printed = machine.run(&script)?;
+        println!("$ {script}\n{printed}");
+        Ok(printed)
     }
 
-    fn follow(&mut self, machine: &Fresh, page: &str, heading: &str) -> Result<String> {
+    fn follow(&mut self, machine: &FreshMachine, page: &str, heading: &str) -> Result<String> {
         self.lines(machine, &block(page, heading, 0)?)
     }
 
     /// A block of two lines: one for a master, one for the machine that joins.
-    fn join(&mut self, master: &Fresh, new: &Fresh, number: usize) -> Result<()> {
+    fn join(&mut self, master: &FreshMachine, new: &FreshMachine, number: usize) -> Result<()> {
         let lines = block(README, "Add machines", number)?;
         self.token = self.lines(master, &lines[..1])?;
         self.lines(new, &lines[1..])?;
@@ -57,7 +58,7 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
     let packages = Packages::get(scratch.path())?;
     let network = Network::new()?;
     let boot = |last, name| {
-        let machine = Fresh::boot(network.host(last)?, name)?;
+        let machine = FreshMachine::boot(network.host(last)?, name)?;
         machine.give(&packages.file("xebec-bundle-*")?)?;
         let traces = machine.traces()?;
         machine.run("! command -v cc")?;
@@ -94,10 +95,10 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
         "xebec install agent --server https://{}:6443 --token K10{:064}::abcdef.0123456789abcdef",
         reader.master, 0
     );
-    contains(&node.fail(&wrong)?, "xebec-agent has ended")?;
+    contains(&node.fail(&wrong)?, "xebec-agent has exited")?;
     reader.join(first, node, 0)?;
     reader.join(first, second, 1)?;
-    eventually("each machine runs its pod", PATIENCE, || {
+    eventually("each machine runs its pod", WAIT_TIMEOUT, || {
         contains(
             &first.kubectl("get daemonset -o 'jsonpath={..numberReady}'")?,
             "3",
@@ -127,8 +128,8 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
     nothing_left_out(&[README, INSTALL, UPGRADES], &reader.run)
 }
 
-/// The command that it names for a firewall does mend it.
-fn check_names_what_is_wrong(reader: &mut Reader, machine: &Fresh) -> Result<()> {
+/// The command that it names for a firewall fixes it.
+fn check_names_what_is_wrong(reader: &mut Reader, machine: &FreshMachine) -> Result<()> {
     contains(
         &machine.fail("xebec install server --https-port 22")?,
         "add --https-port PORT",
@@ -140,10 +141,11 @@ fn check_names_what_is_wrong(reader: &mut Reader, machine: &Fresh) -> Result<()>
     machine.run("test ! -e /etc/xebec; mv /usr/sbin/runc .")?;
     contains(&machine.fail("xebec check")?, "fix: apt-get install runc")?;
     machine.run("mv runc /usr/sbin; nft 'add table inet own; add chain inet own on { type filter hook forward priority 0; policy drop; }'")?;
-    let said = machine.fail("xebec check")?;
-    contains(&said, "drops forwarded packets")?;
+    let printed = machine.fail("xebec check")?;
+    contains(&printed, "drops forwarded packets")?;
     machine.run(
-        said.lines()
+        printed
+            .lines()
             .find_map(|line| line.trim().strip_prefix("fix: "))
             .context("no fix")?,
     )?;
@@ -162,21 +164,21 @@ fn check_names_what_is_wrong(reader: &mut Reader, machine: &Fresh) -> Result<()>
     contains(&machine.fail(&late)?, "the clocks of this machine and")
 }
 
-fn install_again(reader: &mut Reader, master: &Fresh) -> Result<()> {
+fn install_again(reader: &mut Reader, master: &FreshMachine) -> Result<()> {
     let before = master.invocation()?;
     reader.follow(master, INSTALL, "Change the configuration")?;
     let changed = master.invocation()?;
-    master.run("echo '# a remark' >>/etc/xebec/server.yaml")?;
+    master.run("echo '# a comment' >>/etc/xebec/server.yaml")?;
     reader.follow(master, INSTALL, "Change the configuration")?;
     ensure!(before != changed && changed == master.invocation()?);
-    let said = master.fail("xebec install server --cluster-domain other.example")?;
-    contains(&said, "--cluster-domain: the cluster has")?;
-    contains(&said, "The previous configuration is back")?;
-    master.run("grep 'a remark' /etc/xebec/server.yaml && xebec install server")?;
+    let printed = master.fail("xebec install server --cluster-domain other.example")?;
+    contains(&printed, "--cluster-domain: the cluster has")?;
+    contains(&printed, "The previous configuration was restored")?;
+    master.run("grep 'a comment' /etc/xebec/server.yaml && xebec install server")?;
     contains(&master.fail("xebec halt --purge")?, "stop it first")
 }
 
-fn data_outlive_the_package(reader: &mut Reader, master: &Fresh) -> Result<()> {
+fn data_outlive_the_package(reader: &mut Reader, master: &FreshMachine) -> Result<()> {
     master.kubectl("create configmap kept")?;
     master.run("xebec uninstall; apt-get remove --yes xebec; ! pgrep 'xebec|containerd|httpd'")?;
     reader.follow(master, INSTALL, "The deb and the rpm")?;

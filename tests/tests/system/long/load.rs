@@ -1,4 +1,4 @@
-//! Tests that judge timings under load. Each runs alone.
+//! Tests that check timings under load. Each runs alone.
 
 mod autoscaling;
 mod check_perf;

@@ -5,12 +5,12 @@ use tests::{binary, contains, released};
 
 use crate::chaos::run_chaos;
 
-/// Without the released binary this version changes to itself. How long clients wait is judged by the long form.
+/// Without the released binary this version changes to itself. How long clients wait is checked by the long form.
 #[test]
-fn masters_and_nodes_are_upgraded_and_taken_back_under_load() -> Result<()> {
+fn masters_and_nodes_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let older = released(&directory)?.map_or_else(binary, Ok)?;
-    let said = run_chaos(
+    let printed = run_chaos(
         "run",
         &[
             "--level=cluster",
@@ -22,6 +22,8 @@ fn masters_and_nodes_are_upgraded_and_taken_back_under_load() -> Result<()> {
             &format!("--upgrade-to={}", binary()?.display()),
         ],
     )?;
-    ensure!(said.matches("way back of").count() == 5 && said.matches("kill leader").count() == 2);
-    contains(&said, "containers     holds")
+    ensure!(
+        printed.matches("way back of").count() == 5 && printed.matches("kill leader").count() == 2
+    );
+    contains(&printed, "containers     holds")
 }

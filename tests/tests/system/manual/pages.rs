@@ -15,7 +15,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PAGES: [&str; 3] = ["docs/ha.md", "docs/operations.md", "docs/backups.md"];
 
@@ -39,16 +39,16 @@ struct Machine {
 
 impl Machine {
     fn new(host: Host, name: &str) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("xebec-test-").tempdir()?;
+        let directory = tempfile::tempdir()?;
         let root = directory.path();
-        furnish(root)?;
+        install_commands(root)?;
         let mut command = host.command("unshare");
         command
             .args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"])
             .arg(root)
             .arg(name);
         let holder = Process::start(&mut command, &root.join("holder.log"))?;
-        eventually("the machine is up", PATIENCE, || {
+        eventually("the machine is up", WAIT_TIMEOUT, || {
             ensure!(root.join("up").is_file(), "{}", holder.tail());
             Ok(())
         })?;
@@ -77,8 +77,8 @@ impl Machine {
     }
 
     fn run(&self, script: &str) -> Result<String> {
-        let said = run(&mut self.shell(script), "")?.ok();
-        said.with_context(|| script.to_owned())
+        let printed = run(&mut self.shell(script), "")?.ok();
+        printed.with_context(|| script.to_owned())
     }
 
     /// Starts what goes on, and waits until this master serves.
@@ -86,7 +86,7 @@ impl Machine {
         self.started = None;
         let log = self.directory.path().join("log");
         let mut process = Process::start(&mut self.shell(script), &log)?;
-        eventually("the master is ready", PATIENCE, || {
+        eventually("the master is ready", WAIT_TIMEOUT, || {
             if let Some(status) = process.ended()? {
                 bail!("it ended with {status}: {}", process.tail());
             }
@@ -102,7 +102,7 @@ impl Machine {
 }
 
 /// The commands that a machine has.
-fn furnish(root: &Path) -> Result<()> {
+fn install_commands(root: &Path) -> Result<()> {
     let bin = root.join("bin");
     std::fs::create_dir_all(&bin)?;
     symlink(binary()?, bin.join("xebec"))?;
@@ -134,7 +134,7 @@ impl Operator {
 
     /// Follows a block; what the last command said.
     fn follow(&mut self, machine: &mut Machine, lines: &[String]) -> Result<String> {
-        let (mut before, mut said) = (String::new(), String::new());
+        let (mut before, mut printed) = (String::new(), String::new());
         for line in lines {
             self.run.insert(bare(line));
             let here = self.here(line);
@@ -143,10 +143,10 @@ impl Operator {
             } else if here.contains("xebec server") {
                 machine.start(&format!("{before}exec env {here}"))?;
             } else {
-                said = machine.run(&format!("{before}{here}"))?;
+                printed = machine.run(&format!("{before}{here}"))?;
             }
         }
-        Ok(said)
+        Ok(printed)
     }
 }
 
@@ -184,7 +184,7 @@ fn three_masters(network: &Network, operator: &mut Operator) -> Result<[Machine;
 }
 
 fn voters(machine: &Machine, wanted: usize) -> Result<()> {
-    eventually("all vote", PATIENCE, || {
+    eventually("all vote", WAIT_TIMEOUT, || {
         let list = machine.run("xebec member list")?;
         let votes = list.matches(" voter ").count() + list.matches(" leader ").count();
         ensure!(votes == wanted, "{list}");
@@ -209,22 +209,22 @@ fn look_and_rotate(operator: &mut Operator, machine: &mut Machine) -> Result<()>
 
 /// Waits until every master has the new CA, and trusts the old one as well or no more.
 fn told(machine: &Machine, both: bool) -> Result<()> {
-    eventually("every master has the CA", PATIENCE, || {
-        let said = machine.run("xebec certificate status")?;
+    eventually("every master has the CA", WAIT_TIMEOUT, || {
+        let printed = machine.run("xebec certificate status")?;
         ensure!(
-            said.matches("these").count() == 3 && said.contains("Trusted") == both,
-            "{said}"
+            printed.matches("these").count() == 3 && printed.contains("Trusted") == both,
+            "{printed}"
         );
         Ok(())
     })
 }
 
 fn fewer_controllers(operator: &mut Operator, machine: &mut Machine) -> Result<()> {
-    let all = eventually("controllers start", PATIENCE, || controllers(machine))?;
+    let all = eventually("controllers start", WAIT_TIMEOUT, || controllers(machine))?;
     machine.kill()?;
     let page = block(PAGES[1], "Leave a controller to another program", 0)?;
     operator.follow(machine, &page)?;
-    eventually("one controller is left out", PATIENCE, || {
+    eventually("one controller is left out", WAIT_TIMEOUT, || {
         let run = controllers(machine)?;
         ensure!(run + 1 == all, "{run} of {all}");
         Ok(())
@@ -258,12 +258,12 @@ fn commands_in_sentences_are_commands() -> Result<()> {
         for span in spans.filter(is_command) {
             let words = span.split_whitespace().skip(1);
             let mut command = Command::new(binary()?);
-            // What stands before --help is judged first.
+            // What stands before --help is parsed first.
             command
                 .args(words.filter(|word| *word != "…"))
                 .arg("--help");
-            let said = run(&mut command, "")?.ok();
-            said.with_context(|| format!("{page}: {span}"))?;
+            let printed = run(&mut command, "")?.ok();
+            printed.with_context(|| format!("{page}: {span}"))?;
             looked_at += 1;
         }
     }

@@ -17,7 +17,7 @@ struct Scripts {
 impl Scripts {
     fn new() -> Result<Self> {
         Ok(Self {
-            directory: tempfile::Builder::new().prefix("xebec-test-").tempdir()?,
+            directory: tempfile::tempdir()?,
             flags: format!(
                 "--node-name=node-1 --https-port={} --kubelet-port={} --healthz-port=0 --store-peer-port={} \
                  --store-client-port={}",
@@ -40,7 +40,7 @@ impl Scripts {
 
     fn run(&self, name: &str) -> Result<Output> {
         let images = example_images()?;
-        let target = images.parent().context("the archive lies in a folder")?;
+        let target = images.parent().context("the archive is in a folder")?;
         let mut command = Command::new(repository().join("scripts").join(name));
         command
             .env("DATA_DIR", self.data_dir())
@@ -104,8 +104,8 @@ fn containerds(data_dir: &Path) -> Result<String> {
 #[test]
 fn up_look_around_and_down() -> Result<()> {
     let scripts = Scripts::new()?;
-    let said = scripts.ok("up.sh")?;
-    contains(&said, "the example answers at http://localhost:30080")?;
+    let printed = scripts.ok("up.sh")?;
+    contains(&printed, "the example answers at http://localhost:30080")?;
     let kubeconfig = scripts.kube_dir().join("config");
     let program = kubectls().into_iter().next().context("no kubectl")?;
     let kubectl = Kubectl::new(program, &kubeconfig);

@@ -9,7 +9,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const NODES: [&str; 2] = ["worker-1", "worker-2"];
 const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 
@@ -34,13 +34,15 @@ fn nodes_follow_a_new_ca() -> Result<()> {
     sleeper.process.take().context("running")?.stop()?;
 
     xebec(&master.kubeconfig(), &["certificate", "rotate-ca"])?;
-    eventually("the node has certificates of both CAs", PATIENCE, || {
-        follows(&master, &follower)
-    })?;
+    eventually(
+        "the node has certificates of both CAs",
+        WAIT_TIMEOUT,
+        || follows(&master, &follower),
+    )?;
     works(&kubectl, "between")?;
     let finish = ["certificate", "rotate-ca", "--finish"];
     xebec(&master.kubeconfig(), &finish)?;
-    eventually("the node trusts the new CA alone", PATIENCE, || {
+    eventually("the node trusts the new CA alone", WAIT_TIMEOUT, || {
         let ca = follower.data_dir().join("agent/pki/ca.crt");
         let trusted = std::fs::read_to_string(ca)?;
         ensure!(trusted == of_master(&master, "ca.crt")?);
@@ -59,7 +61,7 @@ fn nodes_follow_a_new_ca() -> Result<()> {
     Ok(())
 }
 
-/// What lies beside the master's keys.
+/// What is beside the master's keys.
 fn of_master(master: &Machine, name: &str) -> Result<String> {
     let path = master.data_dir().join("server/tls").join(name);
     std::fs::read_to_string(&path).with_context(|| path.display().to_string())
@@ -70,10 +72,10 @@ fn of_master(master: &Machine, name: &str) -> Result<String> {
 fn follows(master: &Machine, node: &Machine) -> Result<()> {
     let of_node =
         |name: &str| std::fs::read_to_string(node.data_dir().join("agent/pki").join(name));
-    let vouched = of_master(master, "ca-cross.crt")?;
+    let cross_signed = of_master(master, "ca-cross.crt")?;
     ensure!(of_node("ca.crt")? == of_master(master, "ca.crt")?);
     for name in ["client.pem", "serving.pem"] {
-        contains(&of_node(name)?, vouched.trim())?;
+        contains(&of_node(name)?, cross_signed.trim())?;
     }
     Ok(())
 }
@@ -85,7 +87,7 @@ fn works(kubectl: &Kubectl, name: &str) -> Result<()> {
     kubectl.run(&format!(
         "run {name} --image=xebec-example:1 --grace-period=1 '{node}' --command -- {command}"
     ))?;
-    eventually("the pod says something", PATIENCE, || {
+    eventually("the pod says something", WAIT_TIMEOUT, || {
         contains(&kubectl.run(&format!("logs {name}"))?, "started")
     })?;
     contains(&kubectl.run(&format!("exec {name} -- echo run"))?, "run")
@@ -96,12 +98,12 @@ fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
         "get lease -n kube-node-lease {} -o jsonpath={{.spec.renewTime}}",
         NODES[0]
     );
-    let before = eventually("the master is back", PATIENCE, || kubectl.run(&lease))?;
-    eventually("the node renews its lease", PATIENCE, || {
+    let before = eventually("the master is back", WAIT_TIMEOUT, || kubectl.run(&lease))?;
+    eventually("the node renews its lease", WAIT_TIMEOUT, || {
         ensure!(kubectl.run(&lease)? != before);
         Ok(())
     })?;
-    eventually("the node is Ready", PATIENCE, || {
+    eventually("the node is Ready", WAIT_TIMEOUT, || {
         let node = kubectl.run(&format!("get node {}", NODES[0]))?;
         contains(&node, " Ready ")
     })
@@ -111,7 +113,7 @@ fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
 fn comes_back(master: &Machine, kubectl: &Kubectl, node: &mut Machine) -> Result<()> {
     node.spawn()?;
     let waiting = node.process.take().context("running")?;
-    eventually("it says what it waits for", PATIENCE, || {
+    eventually("it says what it waits for", WAIT_TIMEOUT, || {
         let log = std::fs::read_to_string(node.data_dir().join("log"))?;
         contains(&log, "the cluster's CA was changed while this node was off")
     })?;

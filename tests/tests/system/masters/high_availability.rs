@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tests::{Host, Kubectl, Network, Process, binary, contains, eventually, kubectls, run};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A host with a master and its data.
 struct Master {
@@ -26,7 +26,7 @@ impl Master {
         let mut master = Self {
             name: name.to_owned(),
             process: None,
-            directory: tempfile::Builder::new().prefix("xebec-test-").tempdir()?,
+            directory: tempfile::tempdir()?,
             host,
         };
         master.spawn(flags)?;
@@ -38,7 +38,7 @@ impl Master {
         let log = self.directory.path().join("log");
         self.process = Some(Process::start(command.args(flags), &log)?);
         let check = format!("--kubeconfig={}", self.kubeconfig().display());
-        eventually("the master is ready", PATIENCE, || {
+        eventually("the master is ready", WAIT_TIMEOUT, || {
             if let Some(status) = self.process()?.ended()? {
                 bail!("it ended with {status}: {}", self.process()?.tail());
             }
@@ -130,14 +130,14 @@ fn three_masters_outlive_each_other() -> Result<()> {
     removed_and_back(masters)
 }
 
-/// Who may not join is told why.
+/// A rejected join reports the reason.
 fn strangers(first: &Master, host: &Host) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let to = format!("--join=https://{}:6443", first.host.address);
     let check = |token: &str, expect: &str| {
         let token = format!("--token={}", token.trim());
-        let said = refused(host, "stranger", directory.path(), &[&to, &token])?;
-        contains(&said, expect)
+        let printed = refused(host, "stranger", directory.path(), &[&to, &token])?;
+        contains(&printed, expect)
     };
     check(
         &first.xebec(&["token", "create"])?,
@@ -152,7 +152,7 @@ fn strangers(first: &Master, host: &Host) -> Result<()> {
     let short = first.xebec(&["token", "create", "--role=server", "--ttl=1s"])?;
     let (_, bootstrap) = short.split_once("::").context("a token")?;
     let (id, _) = bootstrap.split_once('.').context("a token")?;
-    eventually("the expired token is deleted", PATIENCE, || {
+    eventually("the expired token is deleted", WAIT_TIMEOUT, || {
         let listed = first.xebec(&["token", "list"])?;
         ensure!(!listed.contains(id), "{listed}");
         Ok(())
@@ -217,7 +217,7 @@ fn one_key(masters: &[Master; 3]) -> Result<()> {
 }
 
 fn voters(master: &Master, wanted: usize) -> Result<String> {
-    eventually("all vote", PATIENCE, || {
+    eventually("all vote", WAIT_TIMEOUT, || {
         let list = master.xebec(&["member", "list"])?;
         let votes = list.matches(" voter ").count() + list.matches(" leader ").count();
         ensure!(votes == wanted, "{list}");
@@ -236,7 +236,7 @@ fn told(masters: &[Master; 3], living: &[usize]) -> Result<()> {
         "get endpointslice kubernetes -o jsonpath={.endpoints[*].addresses[0]}",
         "get endpoints kubernetes -o jsonpath={.subsets[0].addresses[*].ip}",
     ] {
-        eventually("the masters' endpoints", PATIENCE, || {
+        eventually("the masters' endpoints", WAIT_TIMEOUT, || {
             let found = kubectl.run(list)?;
             ensure!(found == wanted.join(" "), "{found}, not {wanted:?}");
             Ok(())
@@ -245,7 +245,7 @@ fn told(masters: &[Master; 3], living: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// kill -9 of the master that leads: the others go on without it. Answers which it was.
+/// kill -9 of the master that leads: the others go on without it. Returns which it was.
 fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
     let list = voters(&masters[0], 3)?;
     let line = list.lines().find(|line| line.contains(" leader "));
@@ -260,7 +260,7 @@ fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
     }
     masters[leader].process.take().context("running")?.kill()?;
     let killed = Instant::now();
-    eventually("writes go on", PATIENCE, || {
+    eventually("writes go on", WAIT_TIMEOUT, || {
         kubectl.run("create configmap after-the-leader").map(drop)
     })?;
     eprintln!("writes went on after {:?}", killed.elapsed());
@@ -270,7 +270,7 @@ fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
     ensure!(kept.matches("kept-").count() == 10, "{kept}");
     contains(&kept, "after-the-leader")?;
     // Scheduler and controllers go on as well.
-    eventually("controllers work", PATIENCE, || {
+    eventually("controllers work", WAIT_TIMEOUT, || {
         let _ = kubectl.try_run("create namespace after", "")?;
         contains(&kubectl.run("get serviceaccounts -n after")?, "default")
     })?;
@@ -281,7 +281,7 @@ fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
 fn removed_and_back(masters: [Master; 3]) -> Result<()> {
     let [first, second, mut third] = masters;
     first.xebec(&["member", "remove", "master-3"])?;
-    eventually("the removed master ends", PATIENCE, || {
+    eventually("the removed master ends", WAIT_TIMEOUT, || {
         let status = third.process()?.ended()?.context("it runs")?;
         ensure!(!status.success());
         contains(&third.process()?.tail(), "permanently removed")
@@ -356,7 +356,7 @@ fn a_snapshot_and_the_server_token_bring_a_lost_cluster_back() -> Result<()> {
     xebec(&["snapshot", "restore", &snapshot, &store])?;
     let data_dir = lost.directory.path().to_owned();
     let without = |flags: &[&str]| refused(&lost.host, "master-1", &data_dir, flags);
-    contains(&without(&[])?, "give that with --token")?;
+    contains(&without(&[])?, "pass that with --token")?;
     contains(
         &without(&[&format!("--token={}", joining.trim())])?,
         "--token must be the server token",
@@ -379,7 +379,7 @@ fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
     let mut masters = [first, second, third];
     voters(&masters[0], 3)?;
     let tokens = |masters: &[Master]| masters[0].kubectl()?.run("create token default");
-    eventually("service accounts are made", PATIENCE, || {
+    eventually("service accounts are made", WAIT_TIMEOUT, || {
         tokens(&masters).map(drop)
     })?;
     let old_token = tokens(&masters)?.trim().to_owned();
@@ -398,13 +398,13 @@ fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
     let early = masters[0].xebec(&["certificate", "rotate-ca", "--finish"]);
     contains(
         &format!("{:#}", early.expect_err("one is down")),
-        "master-3 does not answer",
+        "master-3 does not respond",
     )?;
     masters[2].spawn(&[])?;
-    eventually("every master has both", PATIENCE, || {
-        let said = masters[1].xebec(&["certificate", "status"])?;
-        ensure!(said.matches("these").count() == 3, "{said}");
-        ensure!(said.matches("Trusted").count() == 2, "{said}");
+    eventually("every master has both", WAIT_TIMEOUT, || {
+        let printed = masters[1].xebec(&["certificate", "status"])?;
+        ensure!(printed.matches("these").count() == 3, "{printed}");
+        ensure!(printed.matches("Trusted").count() == 2, "{printed}");
         contains(&xebec(&["status", &old])?, "Trusted")
     })?;
     let new_token = tokens(&masters)?.trim().to_owned();
@@ -441,12 +441,12 @@ fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2])
         masters[0].xebec(&["certificate", what, "--finish"])?;
     }
     let [old_token, new_token] = tokens;
-    eventually("the old ones are good no more", PATIENCE, || {
+    eventually("the old ones are good no more", WAIT_TIMEOUT, || {
         for master in masters {
-            let said = master.xebec(&["certificate", "status"])?;
+            let printed = master.xebec(&["certificate", "status"])?;
             ensure!(
-                !said.contains("Trusted") && said.matches("these").count() == masters.len(),
-                "{said}"
+                !printed.contains("Trusted") && printed.matches("these").count() == masters.len(),
+                "{printed}"
             );
             master.kubectl()?.run("get namespaces")?;
             ensure!(
@@ -485,7 +485,7 @@ fn masters_may_share_an_address() -> Result<()> {
         let log = directory.path().join("log");
         processes.push(Process::start(command.args(&join), &log)?);
         let check = format!("--kubeconfig={}", kubeconfig(at).display());
-        eventually("the master is ready", PATIENCE, || {
+        eventually("the master is ready", WAIT_TIMEOUT, || {
             xebec(&["status", "--check=api", &check]).map(drop)
         })
         .with_context(|| processes[at].tail())?;
@@ -498,7 +498,7 @@ fn masters_may_share_an_address() -> Result<()> {
     let program = kubectls().into_iter().next_back().context("no kubectl")?;
     let second = Kubectl::new(program, kubeconfig(1));
     let told = |expect: &str| {
-        eventually("the endpoints are the masters", PATIENCE, || {
+        eventually("the endpoints are the masters", WAIT_TIMEOUT, || {
             let slices = "get endpointslices -l kubernetes.io/service-name=kubernetes --sort-by=.ports[0].port \
                  -o jsonpath={range.items[*]}{.metadata.name}={.endpoints[*].addresses[*]}:{.ports[*].port};{end}";
             let slices = second.run(slices)?.replace(&host.address.to_string(), "");

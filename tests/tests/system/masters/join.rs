@@ -10,7 +10,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What an agent says that cannot join: its last line.
 fn refused(host: &Host, server: &str, token: &str) -> Result<String> {
@@ -73,16 +73,16 @@ fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<(
     worker.spawn()?;
     let pod = "get pods -l app=web --field-selector=spec.nodeName=worker-1 -o name";
     let pod = kubectl.run(pod)?;
-    eventually("the worker answers again", PATIENCE, || {
-        let said = kubectl.run(&format!("exec {} -- echo back", pod.trim()))?;
-        contains(&said, "back")
+    eventually("the worker answers again", WAIT_TIMEOUT, || {
+        let printed = kubectl.run(&format!("exec {} -- echo back", pod.trim()))?;
+        contains(&printed, "back")
     })?;
     let after = kubectl.run(containers)?;
     ensure!(before == after, "before: {before}\nafter: {after}");
     Ok(())
 }
 
-/// Who may not join is told why.
+/// A rejected join reports the reason.
 fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result<()> {
     let (hash, bootstrap) = good.split_once("::").context("a token")?;
     let wrong_cluster = format!("K10{}::{bootstrap}", "0".repeat(64));
@@ -113,7 +113,7 @@ fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result
     let short = token(kubeconfig, &["create", "--ttl=1s"])?;
     let (_, id) = short.split_once("::").context("a token")?;
     let id = id.split('.').next().context("a token")?;
-    eventually("the expired token is deleted", PATIENCE, || {
+    eventually("the expired token is deleted", WAIT_TIMEOUT, || {
         let listed = token(kubeconfig, &["list"])?;
         ensure!(!listed.contains(id), "{listed}");
         Ok(())

@@ -1,4 +1,4 @@
-//! What `kubeadm join` asks of a cluster and how it believes the answers, done by hand with curl and openssl: from a token
+//! What `kubeadm join` asks of a cluster and how it believes the responses, done by hand with curl and openssl: from a token
 //! and the hash of a public key to a node's certificate. kubeadm itself is not needed.
 
 use std::path::Path;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tests::{Cluster, contains, eventually, run, token};
 
 /// What a machine with two busy cores may take for anything in here.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const NODE: &str = "joined-by-hand";
 const INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 const SYSTEM_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
@@ -31,8 +31,8 @@ struct Joining {
 
 impl Joining {
     fn told(cluster: &Cluster) -> Result<Self> {
-        let said = token(&cluster.kubeconfig(), &["create"])?;
-        let (hash, bootstrap) = said.trim().split_once("::").context("a token")?;
+        let printed = token(&cluster.kubeconfig(), &["create"])?;
+        let (hash, bootstrap) = printed.trim().split_once("::").context("a token")?;
         let (id, secret) = bootstrap.split_once('.').context("a token")?;
         Ok(Self {
             server: format!("https://127.0.0.1:{}", cluster.port()),
@@ -43,7 +43,7 @@ impl Joining {
         })
     }
 
-    /// The answer's code and body to a request that curl makes with these flags.
+    /// The response's code and body to a request that curl makes with these flags.
     fn ask(&self, flags: &[&str], path: &str) -> Result<(u16, Value)> {
         let mut command = Command::new("curl");
         command
@@ -51,8 +51,8 @@ impl Joining {
             .args(["--silent", "--show-error", "--write-out", "\n%{http_code}"])
             .args(flags)
             .arg(format!("{}{path}", self.server));
-        let said = run(&mut command, "")?.ok()?;
-        let (body, code) = said.rsplit_once('\n').context("a code")?;
+        let printed = run(&mut command, "")?.ok()?;
+        let (body, code) = printed.rsplit_once('\n').context("a code")?;
         Ok((code.parse()?, serde_json::from_str(body)?))
     }
 
@@ -89,7 +89,7 @@ impl Joining {
 
     /// The kubeconfig in `cluster-info`, once it is signed with the token. Nobody is trusted before.
     fn discover(&self) -> Result<String> {
-        let map = eventually("cluster-info is signed", PATIENCE, || {
+        let map = eventually("cluster-info is signed", WAIT_TIMEOUT, || {
             let map = self.get(&["--insecure"], INFO)?;
             self.signature(&map).context("not yet")?;
             Ok(map)
@@ -104,12 +104,18 @@ impl Joining {
         );
         let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(kubeconfig));
         let tag = URL_SAFE_NO_PAD.decode(tag)?;
-        let judge = |secret: &str| {
+        let is_signed_with = |secret: &str| {
             let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
             hmac::verify(&key, signed.as_bytes(), &tag).is_ok()
         };
-        ensure!(judge(&self.secret), "the signature is not the token's");
-        ensure!(!judge("0123456789abcdef"), "any token's secret will do");
+        ensure!(
+            is_signed_with(&self.secret),
+            "the signature is not the token's"
+        );
+        ensure!(
+            !is_signed_with("0123456789abcdef"),
+            "any token's secret will do"
+        );
         Ok(kubeconfig.to_owned())
     }
 
@@ -149,7 +155,7 @@ impl Joining {
         });
         let made = self.create(flags, REQUESTS, &request)?;
         let name = made["metadata"]["name"].as_str().context("a name")?;
-        let certificate = eventually("the certificate is signed", PATIENCE, || {
+        let certificate = eventually("the certificate is signed", WAIT_TIMEOUT, || {
             let request = self.get(flags, &format!("{REQUESTS}/{name}"))?;
             let certificate = request["status"]["certificate"].as_str();
             Ok(certificate.context("not yet")?.to_owned())
@@ -177,8 +183,8 @@ fn a_token_and_the_hash_of_a_key_are_all_that_kubeadm_needs() -> Result<()> {
     let flags = ["--cacert", "ca.crt", "--header", &bearer];
     settings(&joining, &flags)?;
     // No node has this name yet; whoever joins may look.
-    let (code, answer) = joining.ask(&flags, &format!("/api/v1/nodes/{NODE}"))?;
-    ensure!(code == 404, "{code} {answer}");
+    let (code, response) = joining.ask(&flags, &format!("/api/v1/nodes/{NODE}"))?;
+    ensure!(code == 404, "{code} {response}");
     joining.certificate(&flags)?;
     as_node(&joining, &cluster)?;
     little_else(&joining, &flags)
@@ -216,8 +222,11 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
         ensure!(field(&kubelet, name)? == wanted, "{kubelet}");
     }
     contains(&kubelet, "clusterDNS:\n- 10.43.0.10\n")?;
-    let (code, answer) = joining.ask(flags, &format!("{SYSTEM_MAPS}/kube-proxy"))?;
-    ensure!(code == 403 && answer["reason"] == "Forbidden", "{answer}");
+    let (code, response) = joining.ask(flags, &format!("{SYSTEM_MAPS}/kube-proxy"))?;
+    ensure!(
+        code == 403 && response["reason"] == "Forbidden",
+        "{response}"
+    );
     Ok(())
 }
 
@@ -236,8 +245,8 @@ fn as_node(joining: &Joining, cluster: &Cluster) -> Result<()> {
 /// A token is good for joining and nothing else, and no other text is good for that.
 fn little_else(joining: &Joining, flags: &[&str]) -> Result<()> {
     let check = |flags: &[&str], path: &str, wanted: u16| {
-        let (code, answer) = joining.ask(flags, path)?;
-        ensure!(code == wanted, "{path}: {code} {answer}");
+        let (code, response) = joining.ask(flags, path)?;
+        ensure!(code == wanted, "{path}: {code} {response}");
         Ok(())
     };
     let config = format!("{SYSTEM_MAPS}/kubeadm-config");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, binary, contains, eventually, run, xebec};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// With a root key that was changed just before, and no restart since.
 #[test]
@@ -26,9 +26,9 @@ fn a_lost_cluster_comes_back_from_a_scheduled_snapshot() -> Result<()> {
         cluster.data_dir().join("server"),
     );
     let status = || xebec(&kubeconfig, &["status"]);
-    eventually("the failure is told", PATIENCE, || {
-        let said = status().err().context("it exits with 0")?.to_string();
-        contains(&said, "snapshot of node-1 failed: cannot create")
+    eventually("the failure is told", WAIT_TIMEOUT, || {
+        let printed = status().err().context("it exits with 0")?.to_string();
+        contains(&printed, "snapshot of node-1 failed: cannot create")
     })?;
     kubectl.run("create secret generic kept --from-literal=k=v")?;
     let keys = server.join("encryption.key");
@@ -51,13 +51,18 @@ fn a_lost_cluster_comes_back_from_a_scheduled_snapshot() -> Result<()> {
             .filter(|file| file.extension().is_some_and(|end| end == "snapshot"))
             .collect())
     };
-    let first = eventually("one is taken", PATIENCE, || files()?.pop().context("none"))?;
-    eventually("it gives way to newer ones", PATIENCE, || {
+    let first = eventually("one is taken", WAIT_TIMEOUT, || {
+        files()?.pop().context("none")
+    })?;
+    eventually("it gives way to newer ones", WAIT_TIMEOUT, || {
         ensure!(!first.exists() && files()?.len() == 2);
         Ok(())
     })?;
-    let said = status()?;
-    ensure!(said.contains("s ago") && !said.contains("failed"), "{said}");
+    let printed = status()?;
+    ensure!(
+        printed.contains("s ago") && !printed.contains("failed"),
+        "{printed}"
+    );
 
     cluster.kill()?;
     let token = std::fs::read_to_string(server.join("token"))?;

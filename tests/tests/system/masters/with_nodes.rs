@@ -8,7 +8,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
 const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 
@@ -37,18 +37,18 @@ fn masters_that_run_pods_outlive_each_other() -> Result<()> {
     ready_nodes(&third_kubectl, 3)?;
     kubectl.run_with("apply -f -", WEB)?;
     across_nodes(&third_kubectl, &NAMES)?;
-    figures(&[&kubectl, &second_kubectl, &third_kubectl], &NAMES)?;
+    resource_metrics(&[&kubectl, &second_kubectl, &third_kubectl], &NAMES)?;
 
     // The first one leads: it has founded the cluster.
     let before = kubectl.run(CONTAINERS)?;
     first.kill()?;
-    eventually("writes go on", PATIENCE, || {
+    eventually("writes go on", WAIT_TIMEOUT, || {
         second_kubectl.run("create configmap after").map(drop)
     })?;
     others_serve(&third_kubectl)?;
-    figures(&[&second_kubectl, &third_kubectl], &NAMES[1..])?;
+    resource_metrics(&[&second_kubectl, &third_kubectl], &NAMES[1..])?;
     first.spawn()?;
-    eventually("the first one is back", PATIENCE, || {
+    eventually("the first one is back", WAIT_TIMEOUT, || {
         let kubectl = first.kubectl()?;
         contains(&kubectl.run("get configmaps")?, "after")?;
         across_nodes(&kubectl, &NAMES)
@@ -60,7 +60,7 @@ fn masters_that_run_pods_outlive_each_other() -> Result<()> {
     second.process.take().context("running")?.stop()?;
     kubectl.run("create configmap after-another")?;
     second.spawn()?;
-    eventually("the second one is back", PATIENCE, || {
+    eventually("the second one is back", WAIT_TIMEOUT, || {
         across_nodes(&second_kubectl, &NAMES)
     })?;
     ensure!(kubectl.run(CONTAINERS)? == before, "containers are others");
@@ -79,9 +79,9 @@ fn others_serve(kubectl: &Kubectl) -> Result<()> {
 }
 
 /// Each of these masters knows what the nodes use.
-fn figures(masters: &[&Kubectl], nodes: &[&str]) -> Result<()> {
+fn resource_metrics(masters: &[&Kubectl], nodes: &[&str]) -> Result<()> {
     for kubectl in masters {
-        eventually("all nodes were measured", PATIENCE, || {
+        eventually("all nodes were measured", WAIT_TIMEOUT, || {
             let shown = kubectl.run("top node --no-headers")?;
             let measured = |node: &&str| {
                 let mut lines = shown.lines();
@@ -122,7 +122,7 @@ fn an_agent_starts_while_its_master_is_down() -> Result<()> {
     ];
     let mut worker = Machine::start(network.host(11)?, "agent", "worker", &flags)?;
     ready_nodes(&kubectl, 1)?;
-    eventually("the agent knows all masters", PATIENCE, || {
+    eventually("the agent knows all masters", WAIT_TIMEOUT, || {
         let known = std::fs::read_to_string(worker.data_dir().join("agent/pki/servers"))?;
         ensure!(known.lines().count() == 3, "{known}");
         Ok(())
@@ -131,10 +131,10 @@ fn an_agent_starts_while_its_master_is_down() -> Result<()> {
     first.kill()?;
     worker.process.take().context("running")?.stop()?;
     let renewed = "get lease -n kube-node-lease worker -o jsonpath={.spec.renewTime}";
-    let before = eventually("the others lead", PATIENCE, || kubectl.run(renewed))?;
+    let before = eventually("the others lead", WAIT_TIMEOUT, || kubectl.run(renewed))?;
     worker.spawn()?;
-    eventually("the agent is back", PATIENCE, || {
-        ensure!(kubectl.run(renewed)? != before, "no sign of life");
+    eventually("the agent is back", WAIT_TIMEOUT, || {
+        ensure!(kubectl.run(renewed)? != before, "the lease was not renewed");
         Ok(())
     })
 }

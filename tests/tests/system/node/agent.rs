@@ -9,7 +9,7 @@ use rcgen::{CertificateParams, KeyPair};
 use tests::{Cluster, Kubectl, contains, eventually, free_port, run};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// A network namespace of somebody else's.
 const OTHER: &str = "xebec-test-other";
 
@@ -41,7 +41,7 @@ fn namespaces() -> Result<BTreeSet<String>> {
 
 fn gone(kubectl: &Kubectl, pod: &str) -> Result<()> {
     kubectl.run(&format!("delete pod {pod} --wait=false"))?;
-    eventually("the pod is gone", PATIENCE, || {
+    eventually("the pod is gone", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods --no-headers --ignore-not-found")?;
         ensure!(!pods.contains(pod), "{pods}");
         Ok(())
@@ -154,7 +154,7 @@ fn the_node_checks_what_it_is_asked_to_run() -> Result<()> {
         ("elsewhere", "Failed/NodeAffinity"),
     ];
     for (pod, expect) in ends {
-        eventually(pod, PATIENCE, || {
+        eventually(pod, WAIT_TIMEOUT, || {
             let path = "{.status.phase}/{.status.reason}";
             let end = kubectl.run(&format!("get pod {pod} -o jsonpath={path}"))?;
             ensure!(end == expect, "{end}");
@@ -169,14 +169,14 @@ fn the_node_checks_what_it_is_asked_to_run() -> Result<()> {
             "get events --field-selector involvedObject.name={pod}"
         ))
     };
-    eventually("a refusal of the runtime", PATIENCE, || {
+    eventually("a rejection of the runtime", WAIT_TIMEOUT, || {
         contains(
             &events("class")?,
             "no runtime for \"nothing\" is configured",
         )
     })?;
     // Ids of its own, or none at all.
-    eventually("users apart from the node's", PATIENCE, || {
+    eventually("users apart from the node's", WAIT_TIMEOUT, || {
         let words = "can't set `spec.hostUsers: false`, runtime does not support user namespaces";
         let map = kubectl.run("logs users").unwrap_or_default();
         let first = map.split_whitespace().nth(1);
@@ -219,7 +219,7 @@ fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
 
 /// Accounts with one subresource of `nodes`, on the node's own port.
 #[test]
-fn the_agent_asks_the_cluster_who_may_what() -> Result<()> {
+fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
     let (read_only, cadvisor) = (free_port()?, free_port()?);
     let flags = [
         format!("--read-only-port={read_only}"),

@@ -35,8 +35,8 @@ fn example(kubectl: &Kubectl) -> Result<()> {
     let mut answered_by = BTreeSet::new();
     eventually("all three endpoints answer", ROLLOUT, || {
         for _ in 0..20 {
-            let answer = http_get(service)?;
-            let (_, name) = answer.rsplit_once(" from ").context("greeting")?;
+            let response = http_get(service)?;
+            let (_, name) = response.rsplit_once(" from ").context("greeting")?;
             answered_by.insert(name.trim().to_owned());
         }
         ensure!(answered_by.len() == 3, "{answered_by:?}");
@@ -49,13 +49,13 @@ fn http_get(address: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(3))?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     stream.write_all(b"GET / HTTP/1.0\r\nHost: hello\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
     ensure!(
-        answer.starts_with("HTTP/1.") && answer.contains(" 200 "),
-        "{answer}"
+        response.starts_with("HTTP/1.") && response.contains(" 200 "),
+        "{response}"
     );
-    Ok(answer)
+    Ok(response)
 }
 
 fn service_address(kubectl: &Kubectl) -> Result<SocketAddr> {
@@ -67,7 +67,7 @@ fn service_address(kubectl: &Kubectl) -> Result<SocketAddr> {
 }
 
 #[test]
-fn the_example_runs_and_its_service_answers() -> Result<()> {
+fn the_example_runs_and_its_service_responds() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let nodes = kubectl.run("get nodes")?;
@@ -209,9 +209,9 @@ async fn forwarded_port(cluster: &Cluster, pod: &str) -> Result<()> {
     let mut forwarder = pods.portforward(pod, &[8080]).await?;
     let mut stream = forwarder.take_stream(8080).context("a stream")?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    ensure!(answer.contains("Hello from Xebec"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    ensure!(response.contains("Hello from Xebec"), "{response}");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Background, Cluster, Kubectl, contains, eventually, kubectls, repository};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const COUNTER: &str = r#"
 apiVersion: v1
@@ -53,7 +53,7 @@ fn day(kubectl: &Kubectl) -> Result<()> {
     mark(kubectl)?;
     let deleted = kubectl.run(&format!("delete -f {example} --timeout=90s"))?;
     contains(&deleted, "deployment.apps \"hello\" deleted")?;
-    eventually("all pods are gone", PATIENCE, || {
+    eventually("all pods are gone", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods --no-headers")?;
         ensure!(pods.is_empty(), "{pods}");
         Ok(())
@@ -97,11 +97,11 @@ fn follow(kubectl: &Kubectl) -> Result<()> {
     kubectl.run_with("apply -f -", COUNTER)?;
     kubectl.run("wait --for=condition=Ready pod/counter --timeout=60s")?;
     let mut logs = Background::start(&mut kubectl.command("logs -f counter"))?;
-    logs.says("line 5", PATIENCE)?;
+    logs.says("line 5", WAIT_TIMEOUT)?;
     kubectl.run("exec counter -- touch /tmp/end")?;
-    let said = logs.ends(PATIENCE)?;
+    let printed = logs.ends(WAIT_TIMEOUT)?;
     let expected = ["line 1", "line 2", "line 3", "line 4", "line 5", "the end"];
-    ensure!(said == expected, "{said:?}");
+    ensure!(printed == expected, "{printed:?}");
     ensure!(kubectl.run("logs counter --tail=2")? == "line 5\nthe end\n");
     kubectl.run("wait --for=jsonpath={.status.phase}=Succeeded pod/counter --timeout=60s")?;
     kubectl.run("delete pod counter").map(drop)
@@ -125,9 +125,9 @@ fn terminal(kubectl: &Kubectl) -> Result<()> {
     for (name, value) in kubectl.command("version").get_envs() {
         command.env(name, value.unwrap_or_default());
     }
-    let said = tests::run(&mut command, "")?.ok()?;
-    contains(&said, "24 80")?;
-    contains(&said, "a terminal")
+    let printed = tests::run(&mut command, "")?.ok()?;
+    contains(&printed, "24 80")?;
+    contains(&printed, "a terminal")
 }
 
 /// `edit` with an editor that changes one number.
@@ -140,21 +140,21 @@ fn edit(kubectl: &Kubectl) -> Result<()> {
     )?;
     kubectl.run("rollout status deployment/hello --timeout=90s")?;
     let replicas = kubectl.run("get deployment hello -o jsonpath={.status.replicas}")?;
-    eventually("two replicas", PATIENCE, || {
+    eventually("two replicas", WAIT_TIMEOUT, || {
         ensure!(kubectl.run("get deployment hello -o jsonpath={.spec.replicas}")? == "2");
         Ok(())
     })
     .with_context(|| replicas)
 }
 
-/// `get -w` tells of every step of a scale up and down.
+/// `get -w` reports every step of a scale up and down.
 fn watch(kubectl: &Kubectl) -> Result<()> {
     let mut watch = Background::start(&mut kubectl.command("get deployment hello -w"))?;
-    watch.says("READY", PATIENCE)?;
+    watch.says("READY", WAIT_TIMEOUT)?;
     kubectl.run("scale deployment hello --replicas=4")?;
-    watch.says("4/4", PATIENCE)?;
+    watch.says("4/4", WAIT_TIMEOUT)?;
     kubectl.run("scale deployment hello --replicas=1")?;
-    watch.says("1/1", PATIENCE)?;
+    watch.says("1/1", WAIT_TIMEOUT)?;
     kubectl.run("set image deployment/hello web=xebec-example:2")?;
     kubectl.run("rollout status deployment/hello --timeout=90s")?;
     contains(&kubectl.run("rollout history deployment/hello")?, "2")?;

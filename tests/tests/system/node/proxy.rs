@@ -13,11 +13,11 @@ use kube::Client;
 use serde_json::{Value, json};
 use tests::{Cluster, Host, Network, Process, contains, eventually, eventually_async};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
-/// Tells every caller what it was asked, with and without TLS.
+/// Echoes every request, with and without TLS.
 const SERVER: &str = r#"
 import http.server, json, ssl, sys, threading
 class Echo(http.server.BaseHTTPRequestHandler):
@@ -94,10 +94,10 @@ impl Caller {
         self.call(request, &patch.to_string()).await
     }
 
-    /// The refusal's code and message.
+    /// The rejection's code and message.
     async fn refused(&self, path: &str) -> Result<(u16, String)> {
         match self.get(path).await {
-            Ok(answer) => anyhow::bail!("{path}: {answer}"),
+            Ok(response) => anyhow::bail!("{path}: {response}"),
             Err(error) => match error.downcast::<kube::Error>()? {
                 kube::Error::Api(status) => Ok((status.code, status.message.clone())),
                 other => Err(other.into()),
@@ -109,7 +109,7 @@ impl Caller {
 async fn objects(caller: &Caller, address: &str) -> Result<()> {
     let spec = json!({"nodeName": "far", "containers": [{"name": "c", "image": "i"}]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
-    eventually_async("the service account is there", PATIENCE, async || {
+    eventually_async("the service account is there", WAIT_TIMEOUT, async || {
         caller.create(PODS, pod.clone()).await
     })
     .await?;
@@ -141,7 +141,7 @@ async fn objects(caller: &Caller, address: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn proxies_reach_other_machines_and_tell_them_nothing_of_the_caller() -> Result<()> {
+async fn proxies_reach_other_machines_and_forward_no_credentials() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let network = Network::new()?;
     let host = network.host(2)?;
@@ -150,14 +150,14 @@ async fn proxies_reach_other_machines_and_tell_them_nothing_of_the_caller() -> R
     let address = host.address.to_string();
     objects(&caller, &address).await?;
 
-    // The client would wait for minutes after a refusal that says that it may come back.
-    eventually("the server listens", PATIENCE, || {
+    // The client would wait for minutes after a rejection that says that it may come back.
+    eventually("the server listens", WAIT_TIMEOUT, || {
         Ok(TcpStream::connect((host.address, 8443))?)
     })?;
     let plain = format!("{PODS}/p:8080/proxy");
-    let answer = caller.get(&format!("{plain}/a%20b/?c=d")).await?;
-    ensure!(answer["path"] == "/a%20b/?c=d", "{answer}");
-    ensure!(answer["tls"] == false, "{answer}");
+    let response = caller.get(&format!("{plain}/a%20b/?c=d")).await?;
+    ensure!(response["path"] == "/a%20b/?c=d", "{response}");
+    ensure!(response["tls"] == false, "{response}");
     for (path, tls) in [
         (format!("{PODS}/https:p:8443/proxy/x"), true),
         (format!("{SERVICES}/s:web/proxy/x"), false),
@@ -167,17 +167,17 @@ async fn proxies_reach_other_machines_and_tell_them_nothing_of_the_caller() -> R
     ] {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
             let request = Request::builder().method(method).uri(&path);
-            let answer = caller
+            let response = caller
                 .call(request, "body")
                 .await
                 .with_context(|| path.clone())?;
             ensure!(
-                answer["method"] == method && answer["path"] == "/x",
-                "{path}: {answer}"
+                response["method"] == method && response["path"] == "/x",
+                "{path}: {response}"
             );
             ensure!(
-                answer["tls"] == tls && answer["body"] == "body",
-                "{path}: {answer}"
+                response["tls"] == tls && response["body"] == "body",
+                "{path}: {response}"
             );
         }
     }
@@ -196,8 +196,8 @@ async fn secrets_stay(caller: &Caller, plain: &str) -> Result<()> {
         .header("sec-websocket-protocol", offered)
         .header("x-remote-user", "jane")
         .header("cookie", "a=b");
-    let answer = caller.call(request, "").await?;
-    let headers = &answer["headers"];
+    let response = caller.call(request, "").await?;
+    let headers = &response["headers"];
     let offered = &headers["sec-websocket-protocol"];
     ensure!(*offered == "v5.channel.k8s.io", "{headers}");
     ensure!(headers["cookie"] == "a=b", "{headers}");
@@ -212,9 +212,9 @@ async fn secrets_stay(caller: &Caller, plain: &str) -> Result<()> {
 async fn redirects(caller: &Caller, plain: &str) -> Result<()> {
     for (path, code, expect) in [("?a=b", 301, "/?a=b"), ("/moved", 302, "/there")] {
         let request = Request::get(format!("{plain}{path}"));
-        let answer = caller.0.send(request.body(Vec::new().into())?).await?;
-        let location = answer.headers().get("location").context("Location")?;
-        ensure!(answer.status() == code, "{}", answer.status());
+        let response = caller.0.send(request.body(Vec::new().into())?).await?;
+        let location = response.headers().get("location").context("Location")?;
+        ensure!(response.status() == code, "{}", response.status());
         ensure!(
             location.to_str()? == format!("{plain}{expect}"),
             "{location:?}"

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tests::{Machine, Network, contains, eventually, ready_nodes, token};
 
 /// A node that is not heard of for 50 s is lost; what it fences is given up 40 s later.
-const PATIENCE: Duration = Duration::from_secs(200);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// Its pods write where they run to a file that all nodes share, again and again, until they end.
 fn workload(kind: &str, name: &str, beats: &Path) -> Value {
@@ -42,15 +42,15 @@ fn workload(kind: &str, name: &str, beats: &Path) -> Value {
 
 /// The nodes that wrote, in their order, each as often as another one wrote in between.
 fn order(beats: &Path, name: &str) -> Result<Vec<String>> {
-    let said = std::fs::read_to_string(beats.join(name))?;
-    let mut nodes: Vec<String> = said.lines().map(str::to_owned).collect();
+    let printed = std::fs::read_to_string(beats.join(name))?;
+    let mut nodes: Vec<String> = printed.lines().map(str::to_owned).collect();
     nodes.dedup();
     Ok(nodes)
 }
 
 fn beat(beats: &Path, name: &str, node: &str) -> Result<usize> {
-    let said = std::fs::read_to_string(beats.join(name))?;
-    Ok(said.lines().filter(|line| *line == node).count())
+    let printed = std::fs::read_to_string(beats.join(name))?;
+    Ok(printed.lines().filter(|line| *line == node).count())
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_node_that_is_cut_off_ends_its_pods_before_others_run_in_their_place() -> Re
         kubectl.run_with("apply -f -", &object)?;
     }
     for name in ["db", "web", "everywhere"] {
-        eventually("they run", PATIENCE, || {
+        eventually("they run", WAIT_TIMEOUT, || {
             ensure!(beat(beats, name, "lost")? > 0);
             Ok(())
         })?;
@@ -89,13 +89,13 @@ fn a_node_that_is_cut_off_ends_its_pods_before_others_run_in_their_place() -> Re
 
     lost.host.set_plugged(false)?;
     for name in ["web", "db"] {
-        eventually("they run on the other node", PATIENCE, || {
+        eventually("they run on the other node", WAIT_TIMEOUT, || {
             ensure!(beat(beats, name, "other")? > 0);
             Ok(())
         })?;
     }
     let before = beat(beats, "everywhere", "lost")?;
-    eventually("what is not replaceable goes on", PATIENCE, || {
+    eventually("what is not replaceable goes on", WAIT_TIMEOUT, || {
         ensure!(beat(beats, "everywhere", "lost")? > before);
         Ok(())
     })?;
@@ -103,7 +103,7 @@ fn a_node_that_is_cut_off_ends_its_pods_before_others_run_in_their_place() -> Re
     lost.host.set_plugged(true)?;
     ready_nodes(&kubectl, 2)?;
     contains(&kubectl.run("get pods -o wide")?, "db-0")?;
-    eventually("the lost node has no pod but one", PATIENCE, || {
+    eventually("the lost node has no pod but one", WAIT_TIMEOUT, || {
         let pods = "get pods --no-headers -o name --field-selector=spec.nodeName=lost";
         let pods = kubectl.run(pods)?;
         ensure!(pods.lines().count() == 1, "{pods}");

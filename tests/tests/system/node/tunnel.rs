@@ -11,7 +11,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// As behind a router that translates addresses: connections begin inside only.
@@ -78,7 +78,7 @@ fn masters_without_a_node_reach_one_that_nobody_can_connect_to() -> Result<()> {
     // A master that comes back is found again at once.
     second.kill()?;
     second.spawn()?;
-    eventually("the master is back", PATIENCE, || {
+    eventually("the master is back", WAIT_TIMEOUT, || {
         other.run("get --raw /readyz")
     })?;
     contains(
@@ -90,12 +90,16 @@ fn masters_without_a_node_reach_one_that_nobody_can_connect_to() -> Result<()> {
 }
 
 fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
-    eventually("the agent has a tunnel to each master", PATIENCE, || {
-        contains(
-            &kubectl.run(&format!("exec {pod} -- echo inside"))?,
-            "inside",
-        )
-    })?;
+    eventually(
+        "the agent has a tunnel to each master",
+        WAIT_TIMEOUT,
+        || {
+            contains(
+                &kubectl.run(&format!("exec {pod} -- echo inside"))?,
+                "inside",
+            )
+        },
+    )?;
     kubectl.run(&format!("logs {pod}"))?;
     for (path, expect) in [
         (format!("{PODS}/{pod}:8080/proxy/"), "on worker"),
@@ -107,22 +111,22 @@ fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
         ("/api/v1/nodes/worker:8080/proxy/".into(), "on the host"),
         ("/api/v1/nodes/worker/proxy/healthz".into(), "ok"),
     ] {
-        let said = kubectl.run(&format!("get --raw {path}"));
-        contains(&said.with_context(|| path.clone())?, expect)?;
+        let printed = kubectl.run(&format!("get --raw {path}"));
+        contains(&printed.with_context(|| path.clone())?, expect)?;
     }
     let mut command = kubectl.command(&format!("port-forward pod/{pod} :8080"));
     let mut forward = Background::start(&mut command)?;
-    forward.says("Forwarding from 127.0.0.1:", PATIENCE)?;
-    let said = forward.so_far().join("\n");
-    let port = said
+    forward.says("Forwarding from 127.0.0.1:", WAIT_TIMEOUT)?;
+    let printed = forward.so_far().join("\n");
+    let port = printed
         .split("127.0.0.1:")
         .nth(1)
         .and_then(|rest| rest.split(' ').next());
     let mut stream = TcpStream::connect(format!("127.0.0.1:{}", port.context("a port")?))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    contains(&answer, "on worker")
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    contains(&response, "on worker")
 }
 
 /// A port of the node that no pod speaks of is not connected, and a node reaches nobody's pods.

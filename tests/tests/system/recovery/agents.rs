@@ -138,7 +138,7 @@ fn a_node_is_one_machine() -> Result<()> {
     let reinstalled = cluster.agent(14)?;
     cluster.node_is(&reinstalled)?;
     is_refused(winner)?;
-    contains(&log(&cluster.master)?, "refused a second machine")
+    contains(&log(&cluster.master)?, "rejected a second machine")
 }
 
 #[test]

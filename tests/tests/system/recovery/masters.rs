@@ -11,7 +11,7 @@ use tests::{
     run, token, xebec,
 };
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const DAY_SECONDS: i64 = 86_400;
 
 /// `xebec status` as it is run on the machine itself.
@@ -23,16 +23,16 @@ fn status(machine: &Machine) -> Result<Output> {
 
 /// Waits until `xebec status` fails and names this problem.
 fn shows(machine: &Machine, problem: &str) -> Result<String> {
-    eventually("the problem shows", PATIENCE, || {
-        let said = status(machine)?;
-        contains(&said.stdout, problem)?;
-        ensure!(!said.success, "it exits with 0: {}", said.stdout);
-        Ok(said.stdout)
+    eventually("the problem shows", WAIT_TIMEOUT, || {
+        let printed = status(machine)?;
+        contains(&printed.stdout, problem)?;
+        ensure!(!printed.success, "it exits with 0: {}", printed.stdout);
+        Ok(printed.stdout)
     })
 }
 
 fn is_healthy(machine: &Machine) -> Result<String> {
-    eventually("no problem is left", PATIENCE, || status(machine)?.ok())
+    eventually("no problem is left", WAIT_TIMEOUT, || status(machine)?.ok())
 }
 
 /// The body and the status code of an anonymous request.
@@ -59,12 +59,12 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
     flags.push(format!("--join=https://{}:6443", first.host.address));
     flags.push(format!("--token={}", secret.trim()));
     let mut second = Machine::start(network.host(12)?, "server", "second", &flags)?;
-    eventually("both vote", PATIENCE, || {
+    eventually("both vote", WAIT_TIMEOUT, || {
         contains(&status(&first)?.ok()?, " voter ")
     })?;
 
     second.kill()?;
-    eventually("it is not ready", PATIENCE, || {
+    eventually("it is not ready", WAIT_TIMEOUT, || {
         contains(
             &curl(&first.host, "/readyz")?,
             "[-]etcd failed: reason withheld",
@@ -74,10 +74,10 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
     contains(&curl(&first.host, "/livez")?, "ok 200")?;
     let components = kubectl.run("get --raw /api/v1/componentstatuses")?;
     ensure!(components.matches("no quorum").count() == 3, "{components}");
-    let said = shows(&first, "master first: etcd: no quorum")?;
-    contains(&said, "master second: does not answer")?;
-    contains(&said, "Nodes as this master last saw them")?;
-    ensure!(said.matches("no quorum").count() == 1, "{said}");
+    let printed = shows(&first, "master first: etcd: no quorum")?;
+    contains(&printed, "master second: does not respond")?;
+    contains(&printed, "Nodes as this master last saw them")?;
+    ensure!(printed.matches("no quorum").count() == 1, "{printed}");
     ensure!(xebec(&first.kubeconfig(), &["status", "--check=api"]).is_err());
 
     first.kill()?;
@@ -137,10 +137,10 @@ fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Resul
     let new = format!("{a}.{b}.{c}.22");
     ip(&master.host, "address flush dev eth0")?;
     ip(&master.host, &format!("address add {new}/24 dev eth0"))?;
-    eventually("the kubeconfig follows", PATIENCE, || {
+    eventually("the kubeconfig follows", WAIT_TIMEOUT, || {
         contains(&std::fs::read_to_string(master.kubeconfig())?, &new)
     })?;
-    eventually("everything follows", PATIENCE, || {
+    eventually("everything follows", WAIT_TIMEOUT, || {
         contains(
             &kubectl.run("get endpoints kubernetes")?,
             &format!(" {new}:6443 "),
@@ -191,14 +191,14 @@ fn certificates_are_valid_after_every_step_of_the_clock() -> Result<()> {
             .env("CLOCK_OFFSET_FILE", &offset);
         let _master = Process::start(&mut command, &data.join("log"))?;
         let kubeconfig = data.join("server/admin.kubeconfig");
-        eventually("it starts", PATIENCE, || {
+        eventually("it starts", WAIT_TIMEOUT, || {
             Ok(std::fs::metadata(&kubeconfig)?)
         })?;
         let kubectl = tests::kubectls().pop().context("no kubectl")?;
         let kubectl = tests::Kubectl::new(kubectl, &kubeconfig);
         for days in [0, 2000, 0, -2000, 0] {
             set_clock(&offset, days)?;
-            eventually("kubectl is served", PATIENCE, || {
+            eventually("kubectl is served", WAIT_TIMEOUT, || {
                 kubectl.run("get namespaces")?;
                 xebec(&kubeconfig, &["status"])
             })
@@ -246,8 +246,8 @@ fn every_command_reaches_the_api_whatever_the_proxy_variables_say() -> Result<()
             run(command.envs(environment.iter().copied()), "")
         };
         for arguments in commands {
-            let said = output(arguments)?.ok();
-            said.with_context(|| format!("xebec {arguments} with {environment:?}"))?;
+            let printed = output(arguments)?.ok();
+            printed.with_context(|| format!("xebec {arguments} with {environment:?}"))?;
         }
         // These end otherwise here, but only after the master has responded.
         let join = format!("check agent --server=https://127.0.0.1:{}", cluster.port());

@@ -68,7 +68,7 @@ fn lookups_go_on(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
-fn names_outlive_the_agent_and_the_network_comes_back_without_a_master() -> Result<()> {
+fn dns_survives_the_agent_and_the_network_recovers_without_a_master() -> Result<()> {
     let network = Network::new()?;
     let first = network.host(10)?;
     let server = format!("--server=https://{}:6443", first.address);

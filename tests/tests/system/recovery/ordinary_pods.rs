@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const IMAGE: &str = "xebec-example:1";
 const TITLE: &str = "สวัสดี नमस्ते ❤️";
 
@@ -117,15 +117,19 @@ fn staying() -> [Value; 3] {
 }
 
 fn becomes(kubectl: &Kubectl, pod: &str, path: &str, wanted: &str) -> Result<()> {
-    eventually(&format!("{path} of {pod} is {wanted}"), PATIENCE, || {
-        let seen = kubectl.run(&format!("get pod {pod} -o jsonpath={{{path}}}"))?;
-        ensure!(
-            seen == wanted,
-            "{}",
-            kubectl.run(&format!("describe pod {pod}"))?
-        );
-        Ok(())
-    })
+    eventually(
+        &format!("{path} of {pod} is {wanted}"),
+        WAIT_TIMEOUT,
+        || {
+            let seen = kubectl.run(&format!("get pod {pod} -o jsonpath={{{path}}}"))?;
+            ensure!(
+                seen == wanted,
+                "{}",
+                kubectl.run(&format!("describe pod {pod}"))?
+            );
+            Ok(())
+        },
+    )
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn ordinary_pods_start() -> Result<()> {
     let mut master = Machine::start(host, "server", "node", &flags)?;
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
-    eventually("pods can be made", PATIENCE, || {
+    eventually("pods can be made", WAIT_TIMEOUT, || {
         kubectl.run("get serviceaccount default")
     })?;
     kubectl.run_with("apply -f -", OBJECTS)?;

@@ -11,7 +11,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const DATABASE: &str = "
 apiVersion: apps/v1
@@ -41,7 +41,7 @@ fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
 }
 
 fn serves(master: &Machine) -> Result<()> {
-    eventually("the master is ready", PATIENCE, || {
+    eventually("the master is ready", WAIT_TIMEOUT, || {
         xebec(&master.kubeconfig(), &["status", "--check=api"]).map(drop)
     })
 }
@@ -69,7 +69,7 @@ fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
 
 fn stops_for_good(master: &mut Machine) -> Result<()> {
     let mut process = master.process.take().context("not started")?;
-    let status = eventually("the master ends", PATIENCE, || {
+    let status = eventually("the master ends", WAIT_TIMEOUT, || {
         process.ended()?.context("it runs")
     })?;
     ensure!(!status.success());
@@ -97,7 +97,9 @@ fn masters_that_are_left_out_stop_until_they_rejoin() -> Result<()> {
 
     // The other two are cut off, and go on as a majority.
     first.kill()?;
-    let seen = eventually("they write", PATIENCE, || write(&second.kubectl()?, "lost"))?;
+    let seen = eventually("they write", WAIT_TIMEOUT, || {
+        write(&second.kubectl()?, "lost")
+    })?;
     third.host.set_plugged(false)?;
     on(&first, &["cluster", "reset"])?;
     start(&mut first)?;
@@ -170,15 +172,15 @@ impl Volumes {
             .replace("1Gi", "16Mi");
         let mut shell = Command::new("sh");
         shell.args(["-euc", &script]).current_dir(self.home.path());
-        let said = run(shell.env("KUBECONFIG", self.kubectl.kubeconfig()), "")?.ok();
+        let printed = run(shell.env("KUBECONFIG", self.kubectl.kubeconfig()), "")?.ok();
         if restarts {
             self.node.spawn()?;
         }
-        said.context(script)
+        printed.context(script)
     }
 
     fn in_database(&self, command: &str) -> Result<String> {
-        eventually("the database runs", PATIENCE, || {
+        eventually("the database runs", WAIT_TIMEOUT, || {
             self.kubectl.run(&format!("exec db-0 -- {command}"))
         })
     }
@@ -231,7 +233,7 @@ fn a_running_node_follows_restores_and_its_volumes_are_found_again() -> Result<(
     }
 
     let orphaned = "A volume without a PersistentVolume";
-    eventually("the volume is named", PATIENCE, || {
+    eventually("the volume is named", WAIT_TIMEOUT, || {
         let events = volumes.follow(orphaned, 0)?;
         contains(
             &events,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Machine, Network, binary, eventually, ready_nodes, run};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A master with a node. It finds a copy of containerd first, and reads its environment from the file `env` beside that.
 struct Node {
@@ -53,14 +53,14 @@ impl Node {
                 "containers": [{"name": "c", "image": "xebec-example:1", "imagePullPolicy": "Never",
                     "command": ["sh", "-c", "until [ -e /tmp/end ]; do sleep 0.5; done"]}]}});
             let create = || self.kubectl.run_with("apply -f -", &pod.to_string());
-            eventually("the pod is created", PATIENCE, create)?;
+            eventually("the pod is created", WAIT_TIMEOUT, create)?;
         }
         names.iter().try_for_each(|name| self.runs(name, 0))
     }
 
     /// Waits until the pod's container runs, after so many restarts.
     fn runs(&self, pod: &str, restarts: u32) -> Result<()> {
-        eventually(&format!("{pod} runs"), PATIENCE, || {
+        eventually(&format!("{pod} runs"), WAIT_TIMEOUT, || {
             let count = self.status(pod, "restartCount")?;
             ensure!(count == restarts.to_string(), "{count} restarts");
             self.kubectl.run(&format!("exec {pod} -- true")).map(drop)
@@ -98,7 +98,7 @@ impl Node {
     ) -> Result<String> {
         let before = self.process("config.toml")?;
         change(self)?;
-        eventually("containerd is replaced", PATIENCE, || {
+        eventually("containerd is replaced", WAIT_TIMEOUT, || {
             let now = self.process("config.toml")?;
             ensure!(now != before, "it is still {before}");
             Ok(std::fs::read_to_string(format!("/proc/{now}/environ"))?)
@@ -106,7 +106,7 @@ impl Node {
     }
 
     fn has_leases(&self, count: usize) -> Result<()> {
-        eventually("each pod has one address", PATIENCE, || {
+        eventually("each pod has one address", WAIT_TIMEOUT, || {
             let names = shell(&format!("ls {}", self.path("cni/xebec").display()))?;
             let leases = names.lines().filter(|name| name.starts_with("10."));
             ensure!(leases.count() == count, "{names}");

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::{Kubectl, contains, eventually};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 const OPERATOR: &str = include_str!("fleet.yaml");
 
@@ -30,7 +30,7 @@ spec: {ships: 1, flagship: Flying Dutchman}
 "#;
 
 fn roster(kubectl: &Kubectl, fleet: &str, ships: &str) -> Result<()> {
-    eventually("the roster is kept", PATIENCE, || {
+    eventually("the roster is kept", WAIT_TIMEOUT, || {
         let get = format!("get configmap {fleet}-roster -o jsonpath={{.data.ships}}");
         let found = kubectl.run(&get)?;
         ensure!(found == ships, "{fleet}: {found}");
@@ -45,10 +45,10 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     kubectl.run_with("apply -f -", &operator)?;
     kubectl.run("rollout status deployment/fleet-operator --timeout=90s")?;
     // What it registers last.
-    eventually("its webhooks are asked", PATIENCE, || {
-        let said = kubectl.fail("apply --dry-run=server -f -", CURSED)?;
+    eventually("its webhooks are asked", WAIT_TIMEOUT, || {
+        let printed = kubectl.fail("apply --dry-run=server -f -", CURSED)?;
         contains(
-            &said,
+            &printed,
             "admission webhook \"fleets.navy.example\" denied the request: the Flying Dutchman leads no fleet",
         )
     })?;
@@ -67,7 +67,7 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
 }
 
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
-    eventually("fleets are taken", PATIENCE, || {
+    eventually("fleets are taken", WAIT_TIMEOUT, || {
         let new = HOME.replace("home", "new");
         kubectl.run_with("apply -f -", &new).map(drop)
     })?;
@@ -79,7 +79,7 @@ pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let events = kubectl.run("get events --field-selector=reason=Disbanded")?;
     contains(&events, "fleet/home")?;
     contains(&events, "5 ships go home")?;
-    eventually("the rosters are collected", PATIENCE, || {
+    eventually("the rosters are collected", WAIT_TIMEOUT, || {
         let left = kubectl.run("get configmaps -l navy.example/roster -o name")?;
         ensure!(left.is_empty(), "{left}");
         Ok(())

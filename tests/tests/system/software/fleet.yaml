@@ -1,4 +1,4 @@
-# The operator's program lies on the node, and so do the libraries that it needs.
+# The operator's program is on the node, and so do the libraries that it needs.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: fleet-operator}

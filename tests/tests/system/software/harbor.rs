@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{Kubectl, contains, eventually, python_clients, repository, run};
 
-use super::{PATIENCE, programs};
+use super::{WAIT_TIMEOUT, programs};
 
 const BIG: &str = r#"{"apiVersion": "sea.example/v1", "kind": "Harbor", "metadata": {"name": "big"}, "spec": {"berths": 15}}"#;
 const REFUSED: &str =
@@ -30,22 +30,22 @@ fn chart() -> String {
 }
 
 fn free(kubectl: &Kubectl, harbor: &str, berths: &str) -> Result<()> {
-    eventually("free berths are counted", PATIENCE, || {
+    eventually("free berths are counted", WAIT_TIMEOUT, || {
         let free = kubectl.run(&format!("get harbor {harbor} -o jsonpath={{.status.free}}"))?;
         ensure!(free == berths, "{harbor}: {free}");
         Ok(())
     })
 }
 
-/// Installed: the definition, the hooks before and after, the webhook, and the operator.
+/// Installed: the CRD, the hooks before and after, the webhook, and the operator.
 pub fn works(kubectl: &Kubectl) -> Result<()> {
     let packages = python_clients("kopf")?;
     let values = format!("python={},packages={}", programs()?.0, packages.display());
-    let said = release(
+    let printed = release(
         kubectl,
         &["install", "harbor", &chart(), "--set", &values, "--wait"],
     )?;
-    contains(&said, "STATUS: deployed")?;
+    contains(&printed, "STATUS: deployed")?;
     free(kubectl, "home", "2")?;
     let table = kubectl.run("get sea")?;
     contains(&table, "NAME   BERTHS   FREE")?;
@@ -87,6 +87,6 @@ pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let left =
         kubectl.run("get deployment,service,secret,validatingwebhookconfiguration -o name")?;
     ensure!(!left.contains("harbor"), "{left}");
-    // Definitions stay: their objects would go with them.
+    // CRDs stay: their objects would go with them.
     kubectl.run("get crd harbors.sea.example").map(drop)
 }

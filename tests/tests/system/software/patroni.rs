@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::{Kubectl, eventually, python_clients};
 
-use super::{PATIENCE, programs};
+use super::{WAIT_TIMEOUT, programs};
 
 const PATRONI: &str = include_str!("patroni.yaml");
 
@@ -11,10 +11,10 @@ const PATRONI: &str = include_str!("patroni.yaml");
 fn ask(kubectl: &Kubectl, pod: &str, statement: &str) -> Result<String> {
     let psql = format!("{}/bin/psql", programs()?.1);
     let connection = "host=sql user=postgres password=helm dbname=postgres connect_timeout=5";
-    let answer = kubectl.run(&format!(
+    let response = kubectl.run(&format!(
         "exec {pod} -- {psql} -Atq '{connection}' -c '{statement}'"
     ))?;
-    Ok(answer.trim().to_owned())
+    Ok(response.trim().to_owned())
 }
 
 /// The pod that leads, as Patroni labels it.
@@ -26,7 +26,7 @@ fn leader(kubectl: &Kubectl) -> Result<String> {
 }
 
 fn streaming(kubectl: &Kubectl) -> Result<String> {
-    eventually("the other one follows", PATIENCE, || {
+    eventually("the other one follows", WAIT_TIMEOUT, || {
         let leader = leader(kubectl)?;
         let followers = "select count(*) from pg_stat_replication where state = $$streaming$$";
         ensure!(ask(kubectl, &leader, followers)? == "1");
@@ -56,7 +56,7 @@ pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let timeline = "select timeline_id from pg_control_checkpoint()";
     ensure!(ask(kubectl, &first, timeline)? == "1", "it was handed over");
     kubectl.run(&format!("delete pod {first} --timeout=60s"))?;
-    let second = eventually("the other one leads", PATIENCE, || {
+    let second = eventually("the other one leads", WAIT_TIMEOUT, || {
         let leader = leader(kubectl)?;
         ensure!(leader != first);
         ask(kubectl, &leader, "insert into log values ($$ashore$$)")?;

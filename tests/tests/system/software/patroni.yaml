@@ -1,5 +1,5 @@
 # PostgreSQL under Patroni, which keeps everything in the Kubernetes API: the leader's lock and position in Endpoints, its
-# members in annotations of their pods. The programs lie on the node.
+# members in annotations of their pods. The programs are on the node.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: patroni}

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::{Kubectl, eventually};
 
-use super::{PATIENCE, programs};
+use super::{WAIT_TIMEOUT, programs};
 
 const PROMETHEUS: &str = include_str!("prometheus.yaml");
 
@@ -35,17 +35,17 @@ pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
 
 fn query(kubectl: &Kubectl, query: &str) -> Result<Vec<Value>> {
     let url = "http://localhost:9090/api/v1/query";
-    let answer = kubectl.run(&format!(
+    let response = kubectl.run(&format!(
         "exec deploy/prometheus -- wget -q -O - '{url}?query={}'",
         query.replace('"', "%22")
     ))?;
-    let mut answer: Value = serde_json::from_str(&answer)?;
-    let found = answer["data"]["result"].take();
+    let mut response: Value = serde_json::from_str(&response)?;
+    let found = response["data"]["result"].take();
     Ok(serde_json::from_value(found)?)
 }
 
 fn reads_all(kubectl: &Kubectl, masters: usize) -> Result<()> {
-    eventually("all is read", PATIENCE, || {
+    eventually("all is read", WAIT_TIMEOUT, || {
         let up = query(kubectl, "up==1")?;
         let jobs = up.iter().map(|target| target["metric"]["job"].as_str());
         let jobs: Vec<&str> = jobs.collect::<Option<_>>().context("a job")?;

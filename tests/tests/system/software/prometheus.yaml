@@ -1,4 +1,4 @@
-# Prometheus as its own documentation configures it for Kubernetes. The program lies on the node.
+# Prometheus as its own documentation configures it for Kubernetes. The program is on the node.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: prometheus}

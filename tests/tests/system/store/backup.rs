@@ -43,7 +43,7 @@ impl Store {
     }
 
     fn etcdctl(&self, arguments: &str) -> Result<Output> {
-        let mut command = Command::new("etcdctl");
+        let mut command = Command::new(tests::etcd_3_4("etcdctl")?);
         command
             .env("ETCDCTL_API", "3")
             .env("ETCDCTL_ENDPOINTS", format!("127.0.0.1:{}", self.port))
@@ -52,8 +52,8 @@ impl Store {
     }
 
     fn ok(&self, arguments: &str) -> Result<String> {
-        let said = self.etcdctl(arguments)?.ok();
-        said.with_context(|| format!("etcdctl {arguments}"))
+        let printed = self.etcdctl(arguments)?.ok();
+        printed.with_context(|| format!("etcdctl {arguments}"))
     }
 }
 
@@ -127,12 +127,12 @@ fn a_damaged_backup_is_refused_by_name() -> Result<()> {
     bytes[last] ^= 1;
     std::fs::write(&file, bytes)?;
     for command in ["status", "restore"] {
-        let said = snapshot(&[command, text(&file)])?;
-        ensure!(!said.success);
+        let printed = snapshot(&[command, text(&file)])?;
+        ensure!(!printed.success);
         ensure!(
-            said.stderr.contains("backup is damaged: offset"),
+            printed.stderr.contains("backup is damaged: offset"),
             "{}",
-            said.stderr
+            printed.stderr
         );
     }
     Ok(())

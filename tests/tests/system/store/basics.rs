@@ -144,8 +144,8 @@ fn compaction_and_kill_keep_the_revision() -> Result<()> {
     let compacted = "compacted revision 5\n";
     store.check("compaction 5 --physical", "", compacted)?;
     store.process.kill_and_restart()?;
-    let answer = store.ok("get a --write-out=json")?;
-    ensure!(answer.contains("\"revision\":5,"), "{answer}");
+    let response = store.ok("get a --write-out=json")?;
+    ensure!(response.contains("\"revision\":5,"), "{response}");
     store.fail(
         "get a --rev=4",
         "etcdserver: mvcc: required revision has been compacted",

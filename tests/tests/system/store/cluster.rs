@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{StoreCluster, eventually};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn three_members_survive_the_loss_of_any_and_change_their_number() -> Result<()> {
@@ -14,8 +14,8 @@ fn three_members_survive_the_loss_of_any_and_change_their_number() -> Result<()>
     for at in 0..3 {
         cluster.etcdctl(&[at], &format!("put k{at} v{at}"))?;
         for reader in 0..3 {
-            let said = cluster.etcdctl(&[reader], &format!("get k{at} --print-value-only"))?;
-            ensure!(said.trim() == format!("v{at}"), "{said:?}");
+            let printed = cluster.etcdctl(&[reader], &format!("get k{at} --print-value-only"))?;
+            ensure!(printed.trim() == format!("v{at}"), "{printed:?}");
         }
     }
     let names = cluster.list(1)?;
@@ -32,9 +32,9 @@ fn three_members_survive_the_loss_of_any_and_change_their_number() -> Result<()>
     cluster.etcdctl(&left[..1], "put after kill")?;
     let leader = cluster.leader(&left)?;
     cluster.start(killed)?;
-    cluster.await_answer(&[killed])?;
-    let said = cluster.etcdctl(&[killed], "get after --print-value-only")?;
-    ensure!(said.trim() == "kill", "{said:?}");
+    cluster.await_response(&[killed])?;
+    let printed = cluster.etcdctl(&[killed], "get after --print-value-only")?;
+    ensure!(printed.trim() == "kill", "{printed:?}");
 
     let id = cluster.id(killed)?;
     cluster.etcdctl(&[leader], &format!("move-leader {id}"))?;
@@ -42,16 +42,16 @@ fn three_members_survive_the_loss_of_any_and_change_their_number() -> Result<()>
 
     let fourth = cluster.add("m3", vec!["--initial-cluster-state=existing".to_owned()])?;
     let peer = cluster.members[fourth].peer.clone();
-    let said = cluster.etcdctl(&[leader], &format!("member add m3 --peer-urls={peer}"))?;
-    let printed = said
+    let printed = cluster.etcdctl(&[leader], &format!("member add m3 --peer-urls={peer}"))?;
+    let printed = printed
         .lines()
         .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = printed.context("what to start it with")?.trim_matches('"');
     let flag = format!("--initial-cluster={initial}");
     cluster.members[fourth].flags.push(flag);
     cluster.start(fourth)?;
-    cluster.await_answer(&[fourth])?;
-    eventually("it is known by its name", LIMIT, || {
+    cluster.await_response(&[fourth])?;
+    eventually("it is known by its name", WAIT_TIMEOUT, || {
         let list = cluster.list(leader)?;
         ensure!(list.contains(&member("m3")), "{list:?}");
         Ok(())
@@ -61,7 +61,7 @@ fn three_members_survive_the_loss_of_any_and_change_their_number() -> Result<()>
     let id = cluster.id(killed)?;
     cluster.etcdctl(&[fourth], &format!("member remove {id}"))?;
     let mut process = cluster.members[killed].process.take().context("it runs")?;
-    eventually("the removed member ends", LIMIT, || {
+    eventually("the removed member ends", WAIT_TIMEOUT, || {
         ensure!(process.ended()?.is_some(), "it still runs");
         Ok(())
     })?;

@@ -8,7 +8,7 @@ use serde_json::json;
 use tests::{StoreCluster, contains, eventually, run};
 
 /// What a busy machine may take for one step.
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_corrupt_member_is_replaced_and_a_lost_quorum_is_left_behind() -> Result<()> {
@@ -42,10 +42,10 @@ fn replace_the_corrupt(cluster: &mut StoreCluster) -> Result<()> {
     flags.push("--initial-cluster-state=existing".to_owned());
     cluster.start(corrupt)?;
     cluster.etcdctl(&others, "alarm disarm")?;
-    cluster.await_answer(&[0, 1, 2])?;
+    cluster.await_response(&[0, 1, 2])?;
     let kept = cluster.etcdctl(&[corrupt], "get kept --print-value-only")?;
     ensure!(kept == "before\n", "{kept:?}");
-    eventually("the members hold the same", LIMIT, || {
+    eventually("the members hold the same", WAIT_TIMEOUT, || {
         cluster.check_hashes(&[0, 1, 2])
     })
 }
@@ -84,7 +84,7 @@ fn leave_the_lost(cluster: &mut StoreCluster) -> Result<()> {
         .flags
         .push("--force-new-cluster=true".to_owned());
     cluster.start(0)?;
-    cluster.await_answer(&[0])?;
+    cluster.await_response(&[0])?;
     let kept = cluster.etcdctl(&[0], "get kept --print-value-only")?;
     ensure!(kept == "until\n", "{kept:?}");
     cluster.etcdctl(&[0], "put kept after")?;
@@ -95,7 +95,7 @@ fn leave_the_lost(cluster: &mut StoreCluster) -> Result<()> {
         cluster.kill(0)?;
         cluster.members[0].flags.push(flag.to_owned());
         cluster.start(0)?;
-        cluster.await_answer(&[0])?;
+        cluster.await_response(&[0])?;
         let kept = cluster.etcdctl(&[0], "get kept --print-value-only")?;
         ensure!(kept == "after\n", "{flag}: {kept:?}");
         ensure!(cluster.list(0)?.len() == 1, "{:?}", cluster.list(0));

@@ -1,13 +1,13 @@
-//! The same calls to etcd 3.4, etcd 3.5 and `xebec store`, answers compared field by field and error by error.
+//! The same calls to etcd 3.4, etcd 3.5 and `xebec store`, responses compared field by field and error by error.
 //!
 //! A case is one function and one row in its file's list under `cases/`. What differs must be listed, with a reason, in
-//! `docs/etcd-differences.md`; a listed difference that is no longer there fails as well, and so does any answer to it but the
-//! one that `answers/` holds.
+//! `docs/etcd-differences.md`; a listed difference that is no longer there fails as well, and so does any response to it but the
+//! one that `responses/` holds.
 
-mod answers;
 mod cases;
 mod differences;
 mod http;
+mod responses;
 mod semantics;
 mod session;
 mod streams;
@@ -19,8 +19,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Program, StoreProcess};
 
-use answers::Answers;
 use differences::Differences;
+use responses::ExpectedResponses;
 use session::{Case, Session};
 
 const PROGRAMS: [Program; 3] = [Program::Xebec, Program::Etcd34, Program::Etcd35];
@@ -31,7 +31,7 @@ const FLAGS: &[&str] = &[
     "--experimental-watch-progress-notify-interval=500ms",
 ];
 /// How long a case may take on a busy machine.
-const CASE_LIMIT: Duration = Duration::from_secs(40);
+const CASE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// What a trace ends with that was not gone through.
 const ENDED: &str = "the case ended";
@@ -39,10 +39,10 @@ const ENDED: &str = "the case ended";
 /// What a store at a port answers in a case.
 async fn trace(case: &Case, port: u16) -> Result<Vec<String>> {
     let mut session = Session::open(port, case.name).await?;
-    let ended = tokio::time::timeout(CASE_LIMIT, (case.run)(&mut session)).await;
-    let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("after {CASE_LIMIT:?}")));
+    let ended = tokio::time::timeout(CASE_TIMEOUT, (case.run)(&mut session)).await;
+    let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("after {CASE_TIMEOUT:?}")));
     let mut lines = session.into_lines();
-    // An answer that the case did not expect is a difference like any other.
+    // A response that the case did not expect is a difference like any other.
     lines.extend(ended.err().map(|error| format!("{ENDED}: {error:#}")));
     ensure!(
         !lines.is_empty(),
@@ -75,11 +75,11 @@ async fn compare(case: &Case, stores: &[StoreProcess]) -> Result<Compared> {
 }
 
 /// What to complain of in a case that was gone through by all.
-fn judge(
+fn compare_case(
     case: &str,
     compared: &Compared,
     differences: &mut Differences,
-    answers: &mut Answers,
+    responses: &mut ExpectedResponses,
 ) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     let mut any_listed = false;
@@ -101,16 +101,16 @@ fn judge(
         }
     }
     if any_listed {
-        findings.extend(answers.check(case, &compared.ours)?);
+        findings.extend(responses.check(case, &compared.ours)?);
     }
     Ok(findings)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_those_of_etcd() -> Result<()> {
+async fn responses_match_etcds() -> Result<()> {
     let only = std::env::var("XEBEC_COMPARE").unwrap_or_default();
     let mut differences = Differences::read()?;
-    let mut answers = Answers::of("alone")?;
+    let mut responses = ExpectedResponses::of("alone")?;
     let mut findings = Vec::new();
     let mut stores = Vec::new();
     for program in PROGRAMS {
@@ -123,7 +123,7 @@ async fn answers_are_those_of_etcd() -> Result<()> {
         // Some requests make an etcd panic, which then is a difference.
         stores.iter_mut().try_for_each(StoreProcess::revive)?;
         let compared = compare(case, &stores).await?;
-        let found = judge(case.name, &compared, &mut differences, &mut answers)?;
+        let found = compare_case(case.name, &compared, &mut differences, &mut responses)?;
         findings.extend(found);
     }
     for case in cases::PROMISES {
@@ -134,7 +134,7 @@ async fn answers_are_those_of_etcd() -> Result<()> {
     }
     if only.is_empty() {
         findings.extend(differences.unknown(false));
-        findings.extend(answers.unknown());
+        findings.extend(responses.unknown());
     }
     ensure!(count > 0, "no case is called {only:?}");
     ensure!(findings.is_empty(), "\n{}", findings.join("\n\n"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Certificates, Etcdctl, Program, StoreProcess, eventually};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Start = fn(Program, &[&str]) -> Result<StoreProcess>;
 
@@ -56,10 +56,10 @@ impl Running {
     }
 
     /// Waits until the output satisfies.
-    fn until(&self, what: &str, said: impl Fn(&str) -> bool) -> Result<()> {
-        eventually(what, LIMIT, || {
+    fn until(&self, what: &str, printed: impl Fn(&str) -> bool) -> Result<()> {
+        eventually(what, WAIT_TIMEOUT, || {
             let text = std::fs::read_to_string(&self.output)?;
-            ensure!(said(&text), "{text:?}");
+            ensure!(printed(&text), "{text:?}");
             Ok(())
         })
     }
@@ -115,8 +115,8 @@ fn watches() -> Result<()> {
     each(|store, ctl| {
         let input = "watch w\nwatch --prev-kv v\n";
         let watch = Running::start(store, "watch", ctl.command("watch -i"), input)?;
-        // There is no answer to wait for: each round writes again until it is seen.
-        eventually("both keys are watched", LIMIT, || {
+        // There is no response to wait for: each round writes again until it is seen.
+        eventually("both keys are watched", WAIT_TIMEOUT, || {
             ctl.ok("put w 1")?;
             ctl.ok("put v 1")?;
             let text = std::fs::read_to_string(&watch.output)?;
@@ -193,7 +193,7 @@ fn locks_and_elections() -> Result<()> {
         let mut held = Running::start(store, "lock", ctl.command("lock mine"), "")?;
         held.until("the lock is held", |text| text.starts_with("mine/"))?;
         let second = Running::start(store, "second", ctl.command("lock mine echo mine now"), "")?;
-        eventually("two are in line", LIMIT, || {
+        eventually("two are in line", WAIT_TIMEOUT, || {
             let keys = ctl.ok("get --prefix mine/ --keys-only")?;
             ensure!(keys.split_whitespace().count() == 2, "{keys}");
             Ok(())
@@ -207,7 +207,7 @@ fn locks_and_elections() -> Result<()> {
         let next = Running::start(store, "next", ctl.command("elect chair two"), "")?;
         let seen = Running::start(store, "listen", ctl.command("elect -l chair"), "")?;
         seen.until("who leads is seen", |text| text.contains("one"))?;
-        eventually("two stand", LIMIT, || {
+        eventually("two stand", WAIT_TIMEOUT, || {
             let keys = ctl.ok("get --prefix chair/ --keys-only")?;
             ensure!(keys.split_whitespace().count() == 2, "{keys}");
             Ok(())
@@ -285,10 +285,10 @@ fn maintenance() -> Result<()> {
         );
         // etcdctl says this on either of its outputs.
         let health = ctl.run("endpoint health --cluster", "")?;
-        let said = health.stdout + &health.stderr;
+        let printed = health.stdout + &health.stderr;
         ensure!(
-            said.contains("is healthy: successfully committed proposal"),
-            "{said}"
+            printed.contains("is healthy: successfully committed proposal"),
+            "{printed}"
         );
         ensure!(ctl.ok("endpoint hashkv --rev=2")? == ctl.ok("endpoint hashkv")?);
         ctl.check("alarm list", "", "")?;
@@ -321,12 +321,12 @@ fn a_mirror_follows() -> Result<()> {
         ctl.ok("put before 1")?;
         let command = ctl.command(&format!("make-mirror 127.0.0.1:{}", mirror.port()));
         let _copies = Running::start(store, "mirror", command, "")?;
-        eventually("what was there is copied", LIMIT, || {
+        eventually("what was there is copied", WAIT_TIMEOUT, || {
             there.check("get before", "", "before\n1\n")
         })?;
         ctl.ok("put after 2")?;
         ctl.ok("del before")?;
-        eventually("what changes is copied", LIMIT, || {
+        eventually("what changes is copied", WAIT_TIMEOUT, || {
             there.check("get after", "", "after\n2\n")?;
             there.check("get before", "", "")
         })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Background, StoreCluster, binary, eventually, run};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// A lock and an election are held through a member that lives while the leader dies, and go on in order.
@@ -20,12 +20,12 @@ fn locks_and_elections_outlive_the_leader() -> Result<()> {
     for (number, ctl) in cluster.ctls(&followers)?.iter().enumerate() {
         let start = |arguments: String| Background::start(&mut ctl.command(&arguments));
         let mut lock = start(format!("lock l{number}"))?;
-        lock.says(&format!("l{number}/"), LIMIT)?;
+        lock.says(&format!("l{number}/"), WAIT_TIMEOUT)?;
         waiting.push((start(format!("lock l{number} echo mine now"))?, "mine now"));
         let mut elect = start(format!("elect e{number} one"))?;
-        elect.says("one", LIMIT)?;
+        elect.says("one", WAIT_TIMEOUT)?;
         waiting.push((start(format!("elect e{number} two"))?, "two"));
-        eventually("two are in line", LIMIT, || {
+        eventually("two are in line", WAIT_TIMEOUT, || {
             for name in ["l", "e"] {
                 let keys = ctl.ok(&format!("get --prefix {name}{number}/ --keys-only"))?;
                 ensure!(keys.split_whitespace().count() == 2, "{keys}");
@@ -35,18 +35,18 @@ fn locks_and_elections_outlive_the_leader() -> Result<()> {
         held.extend([lock, elect]);
     }
     cluster.kill(leader)?;
-    cluster.await_answer(&followers)?;
+    cluster.await_response(&followers)?;
     for (second, expect) in &mut waiting {
-        let said = second.so_far();
-        let both = said.iter().any(|line| line.contains(*expect));
-        ensure!(!both, "two hold it at once: {said:?}");
+        let printed = second.so_far();
+        let both = printed.iter().any(|line| line.contains(*expect));
+        ensure!(!both, "two hold it at once: {printed:?}");
     }
     held.iter_mut().try_for_each(Background::interrupt)?;
     for (second, expect) in &mut waiting {
-        second.says(expect, LIMIT)?;
+        second.says(expect, WAIT_TIMEOUT)?;
     }
     cluster.start(leader)?;
-    cluster.await_answer(&[leader])?;
+    cluster.await_response(&[leader])?;
     cluster.check_hashes(&ALL)
 }
 
@@ -82,7 +82,7 @@ fn a_backup_becomes_three_members() -> Result<()> {
             run(&mut restore, "")?.ok()?;
         }
         ALL.into_iter().try_for_each(|at| restored.start(at))?;
-        restored.await_answer(&ALL)?;
+        restored.await_response(&ALL)?;
         for ctl in restored.ctls(&[2])? {
             ctl.check("get kept", "", "kept\nyes\n")?;
             ctl.check("get gone", "", "")?;
@@ -93,7 +93,7 @@ fn a_backup_becomes_three_members() -> Result<()> {
     })
 }
 
-/// Stops all members and goes on with their places and flags.
+/// Stops all members and goes on with their URLs and flags.
 fn drop_processes(
     mut cluster: StoreCluster,
     then: impl FnOnce(StoreCluster) -> Result<()>,
@@ -119,10 +119,10 @@ fn the_whole_cluster_is_asked() -> Result<()> {
             ctl.ok(&format!("member list -w {format}"))?;
         }
         cluster.check_hashes(&ALL)?;
-        let said = ctl.ok("defrag --cluster")?;
+        let printed = ctl.ok("defrag --cluster")?;
         ensure!(
-            said.matches("Finished defragmenting").count() == 3,
-            "{said}"
+            printed.matches("Finished defragmenting").count() == 3,
+            "{printed}"
         );
         let leader = cluster.leader(&ALL)?;
         let next = (leader + 1) % 3;
@@ -136,14 +136,14 @@ fn the_whole_cluster_is_asked() -> Result<()> {
 
 /// Without a majority, watches of clients that want a leader end, and they do so at the leader that was left alone, too.
 #[test]
-fn without_a_majority_nobody_pretends() -> Result<()> {
+fn requests_fail_without_a_quorum() -> Result<()> {
     let mut cluster = StoreCluster::found(&[])?;
     let leader = cluster.leader(&ALL)?;
     for at in ALL.into_iter().filter(|at| *at != leader) {
         cluster.kill(at)?;
     }
     for ctl in cluster.ctls(&[leader])? {
-        eventually("the leader knows that it is alone", LIMIT, || {
+        eventually("the leader knows that it is alone", WAIT_TIMEOUT, || {
             let status = ctl.ok("endpoint status")?;
             ensure!(status.split(", ").nth(4) == Some("false"), "{status}");
             Ok(())
@@ -155,5 +155,5 @@ fn without_a_majority_nobody_pretends() -> Result<()> {
     ALL.into_iter()
         .filter(|at| *at != leader)
         .try_for_each(|at| cluster.start(at))?;
-    cluster.await_answer(&ALL)
+    cluster.await_response(&ALL)
 }

@@ -1,19 +1,19 @@
 //! What etcdctl 3.4 and 3.5 say of `xebec store` under load: `check perf`, `check datascale`, and the alarm of a store that has
-//! no room left.
+//! no free space.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Etcdctl, Program, StoreProcess, contains};
 
-/// What `check perf` judges.
+/// What `check perf` checks.
 const MEASURES: [&str; 3] = ["Throughput", "Slowest request", "Stddev"];
 
 /// A measure fails where its line lacks PASS: etcdctl writes FAIL before some of them only. A request that failed is an error.
-pub fn failed_lines(said: &str) -> Result<Vec<String>> {
-    ensure!(!said.contains("too many errors"), "{said}");
+pub fn failed_lines(printed: &str) -> Result<Vec<String>> {
+    ensure!(!printed.contains("too many errors"), "{printed}");
     let mut failed = Vec::new();
     for measure in MEASURES {
-        let line = said.lines().find(|line| line.contains(measure));
-        let line = line.with_context(|| format!("nothing is said of {measure}: {said}"))?;
+        let line = printed.lines().find(|line| line.contains(measure));
+        let line = line.with_context(|| format!("nothing is said of {measure}: {printed}"))?;
         if !line.contains("PASS") {
             failed.push(line.to_owned());
         }
@@ -51,11 +51,11 @@ fn check_datascale() -> Result<()> {
         let store = StoreProcess::start(Program::Xebec, &[])?;
         let ctl = &Etcdctl::all(&store)?[number];
         let output = ctl.run("check datascale --load=s --auto-compact --auto-defrag", "")?;
-        let said = output.stdout + &output.stderr;
-        println!("{said}");
-        ensure!(output.success, "{said}");
-        contains(&said, "PASS: Approximate system memory used")?;
-        ensure!(!said.contains("FAIL"), "{said}");
+        let printed = output.stdout + &output.stderr;
+        println!("{printed}");
+        ensure!(output.success, "{printed}");
+        contains(&printed, "PASS: Approximate system memory used")?;
+        ensure!(!printed.contains("FAIL"), "{printed}");
         let left = ctl.ok("get --prefix --keys-only /etcdctl-check-datascale/")?;
         ensure!(left.is_empty(), "what was written is left: {left}");
     }
@@ -74,7 +74,7 @@ fn noise(seed: u64, bytes: usize) -> String {
     (0..bytes).map(|_| letter()).collect()
 }
 
-/// A quota is used up, the alarm is listed, room is made as etcd's documentation says, the alarm is taken back.
+/// A quota is used up, the alarm is listed, space is freed as etcd's documentation says, the alarm is disarmed.
 #[test]
 fn the_alarm_of_a_full_store() -> Result<()> {
     const FULL: &str = "database space exceeded";
@@ -121,7 +121,7 @@ fn the_alarm_of_a_full_store() -> Result<()> {
         ctl.check("put k 1", "", "OK\n")?;
         contains(
             &ctl.run("endpoint health", "")
-                .map(|said| said.stdout + &said.stderr)?,
+                .map(|printed| printed.stdout + &printed.stderr)?,
             "is healthy",
         )?;
     }

@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Etcdctl, Program, StoreCluster, StoreProcess, binary, contains, eventually, run};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A learner serves what etcd's serves and refuses the rest in etcd's words, until it is promoted.
 #[test]
 fn a_learner_learns_until_it_is_promoted() -> Result<()> {
-    const REFUSAL: &str = "rpc not supported for learner";
+    const REJECTION: &str = "rpc not supported for learner";
     let mut cluster = StoreCluster::found(&[])?;
     cluster.etcdctl(&[0], "put a 1")?;
     let at = cluster.add("m3", vec!["--initial-cluster-state=existing".to_owned()])?;
     let peer = cluster.members[at].peer.clone();
     let added = cluster.ctls(&[0])?.swap_remove(1);
-    let said = added.ok(&format!("member add m3 --learner --peer-urls={peer}"))?;
-    let printed = said
+    let printed = added.ok(&format!("member add m3 --learner --peer-urls={peer}"))?;
+    let printed = printed
         .lines()
         .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = printed.context("what to start it with")?.trim_matches('"');
@@ -27,13 +27,13 @@ fn a_learner_learns_until_it_is_promoted() -> Result<()> {
     cluster.members[at].flags.push(flag);
     cluster.start(at)?;
     for ctl in cluster.ctls(&[at])? {
-        eventually("the learner has caught up", LIMIT, || {
+        eventually("the learner has caught up", WAIT_TIMEOUT, || {
             ctl.check("get a --consistency=s", "", "a\n1\n")
         })?;
-        ctl.fail("get a", REFUSAL)?;
-        ctl.fail("put a 2", REFUSAL)?;
-        ctl.fail("lease grant 10", REFUSAL)?;
-        ctl.fail("member list", REFUSAL)?;
+        ctl.fail("get a", REJECTION)?;
+        ctl.fail("put a 2", REJECTION)?;
+        ctl.fail("lease grant 10", REJECTION)?;
+        ctl.fail("member list", REJECTION)?;
         let status = ctl.ok("endpoint status")?;
         ensure!(
             status.contains(", false, true, "),
@@ -43,10 +43,10 @@ fn a_learner_learns_until_it_is_promoted() -> Result<()> {
         ctl.ok(&format!("snapshot save {}", file.display()))?;
     }
     let id = cluster_id_of(&added, &peer)?;
-    eventually("it is in sync and promoted", LIMIT, || {
+    eventually("it is in sync and promoted", WAIT_TIMEOUT, || {
         added.ok(&format!("member promote {id}")).map(drop)
     })?;
-    eventually("it serves", LIMIT, || {
+    eventually("it serves", WAIT_TIMEOUT, || {
         for ctl in cluster.ctls(&[at])? {
             ctl.check("get a", "", "a\n1\n")?;
         }
@@ -93,15 +93,15 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
         let name = format!("{kind}{number}");
         let at = cluster.add(&name, Vec::new())?;
         let peer = cluster.members[at].peer.clone();
-        let said = ctl.ok(&format!("member add {name} {flag} --peer-urls={peer}"))?;
+        let printed = ctl.ok(&format!("member add {name} {flag} --peer-urls={peer}"))?;
         ctl.fail(
             &format!("member add again --peer-urls={peer}"),
             "Peer URLs already exists",
         )?;
-        start(cluster, at, &said)?;
+        start(cluster, at, &printed)?;
         let id = cluster_id_of(ctl, &peer)?;
         if kind == "learner" {
-            eventually("the learner is promoted", LIMIT, || {
+            eventually("the learner is promoted", WAIT_TIMEOUT, || {
                 ctl.ok(&format!("member promote {id}")).map(drop)
             })?;
             ctl.fail(
@@ -109,7 +109,7 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
                 "can only promote a learner member",
             )?;
         }
-        cluster.await_answer(&[at])?;
+        cluster.await_response(&[at])?;
         added.push((at, id, peer));
     }
     let listed = ctl.ok("member list")?;
@@ -119,23 +119,23 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
     );
     let (at, id, peer) = &added[0];
     let further = "http://127.0.0.1:1";
-    let said = ctl.ok(&format!("member update {id} --peer-urls={peer},{further}"))?;
-    contains(&said, &format!("{id} updated in cluster"))?;
+    let printed = ctl.ok(&format!("member update {id} --peer-urls={peer},{further}"))?;
+    contains(&printed, &format!("{id} updated in cluster"))?;
     contains(&ctl.ok("member list")?, further)?;
-    cluster.await_answer(&[*at])?;
+    cluster.await_response(&[*at])?;
     for (at, id, _) in &added {
-        let said = ctl.ok(&format!("member remove {id}"))?;
-        contains(&said, &format!("{id} removed from cluster"))?;
+        let printed = ctl.ok(&format!("member remove {id}"))?;
+        contains(&printed, &format!("{id} removed from cluster"))?;
         let process = cluster.members[*at].process.take();
         let mut process = process.context("it ran")?;
-        eventually("the removed member ends", LIMIT, || {
+        eventually("the removed member ends", WAIT_TIMEOUT, || {
             process.ended()?.context("it still runs")
         })?;
         ctl.fail(&format!("member remove {id}"), "member not found")?;
     }
     let listed = ctl.ok("member list")?;
     ensure!(listed.lines().count() == 3, "{listed}");
-    cluster.await_answer(&[0, 1, 2])
+    cluster.await_response(&[0, 1, 2])
 }
 
 /// A listed difference: etcdctl reads etcd's own database files. It refuses these, leaves nothing behind, and `xebec snapshot`

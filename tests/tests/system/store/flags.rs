@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use tests::{
-    Certificates, Etcdctl, Output, Process, binary, contains, etcd_3_5, eventually, free_port, run,
+    Certificates, Etcdctl, Output, Process, binary, contains, etcd_3_4, etcd_3_5, eventually,
+    free_port, run,
 };
 
 /// What a busy machine may take for one step.
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A store under these arguments, and nothing else than these variables.
 fn command(folder: &Path, arguments: &[String], variables: &[(&str, String)]) -> Result<Command> {
@@ -29,7 +30,7 @@ fn command(folder: &Path, arguments: &[String], variables: &[(&str, String)]) ->
 /// Starts it and waits until it answers etcdctl with these flags.
 fn start(command: &mut Command, folder: &Path, ctl: &Etcdctl, flags: &str) -> Result<Process> {
     let mut process = Process::start(command, &folder.join("log"))?;
-    eventually("the store answers", LIMIT, || {
+    eventually("the store answers", WAIT_TIMEOUT, || {
         if let Some(status) = process.ended()? {
             bail!("it ended with {status}: {}", process.tail());
         }
@@ -111,9 +112,9 @@ fn kubeadms_arguments() -> Result<()> {
     for path in ["health?serializable=true", "livez", "readyz", "metrics"] {
         get(&format!("http://127.0.0.1:{}/{path}", ports[2]))?;
     }
-    let said = log(folder.path())?;
-    contains(&said, "--snapshot-count")?;
-    ensure!(!said.contains(" WARN "), "{said}");
+    let printed = log(folder.path())?;
+    contains(&printed, "--snapshot-count")?;
+    ensure!(!printed.contains(" WARN "), "{printed}");
     process.stop()?;
 
     let arguments = of_kubeadm(&files, &data, ports, true);
@@ -151,14 +152,14 @@ fn variables_alone() -> Result<()> {
     let status = ctl.ok("member list")?;
     contains(&status, "started, by-variables, ")?;
     ensure!(folder.path().join("data").is_dir(), "the data is elsewhere");
-    let said = log(folder.path())?;
-    contains(&said, "ETCD_SERVICE_HOST is no variable of etcd's")?;
-    ensure!(!said.contains("INFO"), "{said}");
+    let printed = log(folder.path())?;
+    contains(&printed, "ignoring the unknown variable ETCD_SERVICE_HOST")?;
+    ensure!(!printed.contains("INFO"), "{printed}");
 
     // Revision 2 is history as soon as it is 100 ms old and there is something newer.
     ctl.ok("put a 1")?;
     ctl.ok("put a 2")?;
-    eventually("history is compacted by itself", LIMIT, || {
+    eventually("history is compacted by itself", WAIT_TIMEOUT, || {
         ctl.fail("get a --rev=2", "required revision has been compacted")
     })?;
     ctl.check("get a", "", "a\n2\n")?;
@@ -234,15 +235,15 @@ fn etcds_configuration_file() -> Result<()> {
     )?;
     // Who names a CA wants certificates by it, whatever client-cert-auth says.
     ctl.fail(&format!("{} --command-timeout=2s get a", files.trust()), "")?;
-    let said = log(folder.path())?;
-    contains(&said, "no-flag-of-anything is not known")?;
-    contains(&said, "ignored: --name")?;
-    contains(&said, "--strict-reconfig-check=false is ignored")?;
+    let printed = log(folder.path())?;
+    contains(&printed, "ignoring the unknown key no-flag-of-anything")?;
+    contains(&printed, "ignored: --name")?;
+    contains(&printed, "--strict-reconfig-check=false is ignored")?;
     no_space(&ctl, &own, folder.path())?;
     process.stop()
 }
 
-/// The quota of the file is used up, and found room in again.
+/// The quota of the file is used up, and space is freed again.
 fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
     let put = |key: usize| -> Result<Output> {
         // Nothing that could be compressed.
@@ -275,7 +276,7 @@ fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
     let revision = revision.context("a revision")?;
     ctl.ok(&format!("{own} compaction --physical {revision}"))?;
     ctl.ok(&format!("{own} alarm disarm"))?;
-    eventually("there is room again", LIMIT, || {
+    eventually("there is room again", WAIT_TIMEOUT, || {
         ctl.ok(&format!("{own} alarm disarm"))?;
         put(0)?.ok().map(drop)
     })?;
@@ -286,8 +287,8 @@ fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
 /// What `etcd --help` says: flags with their defaults, as arguments.
 fn flags_of(etcd: &mut Command) -> Result<Vec<String>> {
     let output = run(etcd.arg("--help"), "")?;
-    let said = output.stdout + &output.stderr;
-    let described = said.lines().filter_map(|line| line.strip_prefix("  --"));
+    let printed = output.stdout + &output.stderr;
+    let described = printed.lines().filter_map(|line| line.strip_prefix("  --"));
     let flags = described.map(|line| {
         let (name, value) = line.split_once(' ').unwrap_or((line, "0"));
         let value = value
@@ -303,11 +304,14 @@ fn flags_of(etcd: &mut Command) -> Result<Vec<String>> {
 #[test]
 fn every_flag_of_etcd_with_its_default() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    for mut etcd in [Command::new("etcd"), Command::new(etcd_3_5("etcd")?)] {
+    for mut etcd in [
+        Command::new(etcd_3_4("etcd")?),
+        Command::new(etcd_3_5("etcd")?),
+    ] {
         let mut arguments = flags_of(&mut etcd)?;
         arguments.push("--help".to_owned());
-        let said = run(&mut command(folder.path(), &arguments, &[])?, "")?.ok()?;
-        contains(&said, "--initial-advertise-peer-urls")?;
+        let printed = run(&mut command(folder.path(), &arguments, &[])?, "")?.ok()?;
+        contains(&printed, "--initial-advertise-peer-urls")?;
     }
     Ok(())
 }
@@ -327,7 +331,7 @@ fn refuses(arguments: &[&str], variables: &[(&str, String)], expect: &[&str]) ->
     Ok(())
 }
 
-/// An argument, and what its refusal must say.
+/// An argument, and what its rejection must say.
 const WRONG: &[(&str, &str)] = &[
     ("--client-cert-auth=maybe", "--client-cert-auth"),
     ("--heartbeat-interval=abc", "--heartbeat-interval"),
@@ -375,7 +379,7 @@ const WRONG: &[(&str, &str)] = &[
     ),
     (
         "--cert-file=server.crt",
-        "--cert-file and --key-file go together",
+        "--cert-file and --key-file must be set together",
     ),
     (
         "--discovery=https://discovery.example/x",
@@ -405,7 +409,7 @@ fn wrong_values_are_refused_by_the_flags_name() -> Result<()> {
         &[],
         &variable("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:1"),
         &[
-            "from ETCD_LISTEN_CLIENT_HTTP_URLS, is refused: ",
+            "from ETCD_LISTEN_CLIENT_HTTP_URLS, is not supported: ",
             "--listen-client-urls",
         ],
     )

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{StoreCluster, eventually, repository};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Families by name, with their kinds.
 type Families = BTreeMap<String, String>;
@@ -18,9 +18,9 @@ fn page(port: u16) -> Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     let request = "GET /metrics HTTP/1.1\r\nHost: store\r\nConnection: close\r\n\r\n";
     stream.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("a head")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("a head")?;
     ensure!(head.starts_with("HTTP/1.1 200"), "{head}");
     Ok(body.to_owned())
 }
@@ -82,7 +82,7 @@ fn the_page_is_what_is_served() -> Result<()> {
     let documented = documented()?;
     ensure!(documented.len() > 50, "{} rows", documented.len());
     // Only a leader measures how long others take to answer, once it has asked them.
-    eventually("page and members agree", LIMIT, || {
+    eventually("page and members agree", WAIT_TIMEOUT, || {
         let mut served = Families::new();
         for at in 0..3 {
             served.extend(families(&page(cluster.port(at))?));
@@ -139,7 +139,7 @@ fn what_happens_is_counted() -> Result<()> {
     ] {
         ensure!(grown(name) > 0.0, "{name} did not grow");
     }
-    eventually("the leader measures round trips", LIMIT, || {
+    eventually("the leader measures round trips", WAIT_TIMEOUT, || {
         let page = page(cluster.port(leader))?;
         let measured = value(&page, "etcd_network_peer_round_trip_time_seconds_count");
         ensure!(measured > 1.0, "{measured}");

@@ -15,8 +15,8 @@ use serde_json::Value;
 use tests::{Cluster, Kubectl, contains, eventually, repository};
 
 /// What two busy cores may take for anything in here.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Kinds whose objects the server itself writes anew at each start.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Kinds whose objects the server itself rewrites at each start.
 const ITS_OWN: [&str; 5] = [
     "APIService",
     "ClusterRole",
@@ -42,7 +42,7 @@ fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
     let cluster = Cluster::from_archive(&file("3386ab4/server-data.tar.xz"))?;
     let kubectl = cluster.kubectl()?;
     everything_is_there(&kubectl, "3386ab4")?;
-    a_definition_comes_alive(&kubectl)?;
+    a_crd_is_established(&kubectl)?;
     what_hung_goes_on(&kubectl)
 }
 
@@ -96,7 +96,7 @@ fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
             for field in ["spec", "data", "type", "value", "revision", "subsets"] {
                 let mut was = old[field].clone();
                 if let Some(spec) = was.as_object_mut().filter(|_| kind == "Node") {
-                    // Whether the node lives is judged anew.
+                    // Whether the node lives is decided again.
                     spec.remove("taints");
                 }
                 ensure!(
@@ -124,8 +124,8 @@ fn kept(old: &Value, new: &Value) -> bool {
     }
 }
 
-/// That version stored definitions of custom resources, and did nothing with them.
-fn a_definition_comes_alive(kubectl: &Kubectl) -> Result<()> {
+/// That version stored CRDs, and did nothing with them.
+fn a_crd_is_established(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("wait crd/widgets.example.com --for=condition=Established --timeout=60s")?;
     let widget = r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}}"#;
     kubectl.run_with("create -n default -f -", widget)?;
@@ -136,7 +136,7 @@ fn a_definition_comes_alive(kubectl: &Kubectl) -> Result<()> {
 
 /// What that version never ended or filled.
 fn what_hung_goes_on(kubectl: &Kubectl) -> Result<()> {
-    eventually("the token Secret is filled", PATIENCE, || {
+    eventually("the token Secret is filled", WAIT_TIMEOUT, || {
         let token = kubectl.run("get secret lasting-token -n shop -o jsonpath={.data.token}")?;
         ensure!(!token.is_empty(), "no token yet");
         Ok(())
@@ -144,12 +144,12 @@ fn what_hung_goes_on(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("delete pvc disk -n shop --timeout=60s")?;
     kubectl.run("create quota two -n shop --hard=pods=2")?;
     kubectl.run("scale deployment web -n shop --replicas=1")?;
-    eventually("the Deployment is scaled", PATIENCE, || {
+    eventually("the Deployment is scaled", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods -n shop -l app=web --no-headers")?;
         let running = pods.lines().filter(|line| !line.contains("Terminating"));
         ensure!(running.count() == 1, "{pods}");
         Ok(())
     })?;
-    let said = kubectl.run("delete namespace shop --timeout=60s")?;
-    contains(&said, "deleted")
+    let printed = kubectl.run("delete namespace shop --timeout=60s")?;
+    contains(&printed, "deleted")
 }

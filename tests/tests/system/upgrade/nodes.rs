@@ -12,7 +12,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const NODES: [&str; 3] = ["master-1", "worker-1", "worker-2"];
 
 fn containers(kubectl: &Kubectl) -> Result<String> {
@@ -61,7 +61,7 @@ fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
             machine.program = binary()?;
             machine.spawn()?;
             // The master first, as the docs say.
-            eventually("the API is back", PATIENCE, || kubectl.run("get nodes"))?;
+            eventually("the API is back", WAIT_TIMEOUT, || kubectl.run("get nodes"))?;
         }
         goes_on(&kubectl, &before).context(release)?;
     }
@@ -93,7 +93,7 @@ fn nodes_of_the_released_version_go_on_through_an_upgrade() -> Result<()> {
 
 /// Everything answers again, and no container was touched.
 fn goes_on(kubectl: &Kubectl, before: &str) -> Result<()> {
-    eventually("every pod answers again", PATIENCE, || {
+    eventually("every pod answers again", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods -l app=web -o name")?;
         ensure!(pods.lines().count() == NODES.len(), "{pods}");
         for pod in pods.lines() {
@@ -165,14 +165,14 @@ fn pods_that_the_first_release_left_without_volumes_get_them() -> Result<()> {
     std::fs::write(host_path.join("kept"), "since then")?;
     let host_path = host_path.display().to_string();
     kubectl.run_with("apply -f -", &WAITING.replace("$HOST_PATH", &host_path))?;
-    eventually("both wait for their volumes", PATIENCE, || {
+    eventually("both wait for their volumes", WAIT_TIMEOUT, || {
         let events = kubectl.run("get events --field-selector=reason=FailedMount")?;
         contains(&events, "pod/db-0")?;
         contains(&events, "pod/old")
     })?;
 
     master.upgrade(binary()?)?;
-    eventually("the master is back", PATIENCE, || {
+    eventually("the master is back", WAIT_TIMEOUT, || {
         kubectl.run("get nodes").map(drop)
     })?;
     kubectl.run("rollout status statefulset/db --timeout=90s")?;

@@ -9,8 +9,8 @@ use tests::{
     Kubectl, Machine, Network, RELEASES, binary, contains, eventually, released_at, run, xebec,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const DEFINITION: &str = "
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const CRD: &str = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: widgets.example.com}
@@ -47,7 +47,7 @@ fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>
     for (last, name) in [(12, "second"), (13, "third")] {
         let mut master = start(last, name, &flags)?;
         master.kubectl()?;
-        eventually("it votes and lives", PATIENCE, || {
+        eventually("it votes and lives", WAIT_TIMEOUT, || {
             let endpoints = kubectl.run("get endpoints kubernetes -o yaml")?;
             contains(&endpoints, &master.host.address.to_string())?;
             let members = old_xebec(&["member", "list"])?;
@@ -69,28 +69,30 @@ fn a_cluster_skips_a_version_only_when_it_is_stopped() -> Result<()> {
     let (kubectl, mut masters) = three_masters(&old, &network)?;
     masters[0].upgrade(binary()?)?;
     let mut refused = masters[0].process.take().context("not running")?;
-    eventually("it ends", PATIENCE, || refused.ended()?.context("it runs"))?;
+    eventually("it ends", WAIT_TIMEOUT, || {
+        refused.ended()?.context("it runs")
+    })?;
     contains(&refused.tail(), "go to 0.2 first")?;
 
-    // Killed, so that their signs of life stay in the store.
+    // Killed, so that their leases stay in the store.
     masters[1].kill()?;
     masters[2].kill()?;
     for master in &mut masters[..2] {
         master.program = binary()?;
         master.spawn()?;
     }
-    eventually("the cluster is back", PATIENCE, || {
-        kubectl.run_with("apply -f -", DEFINITION)
+    eventually("the cluster is back", WAIT_TIMEOUT, || {
+        kubectl.run_with("apply -f -", CRD)
     })?;
     // The third could still come back with its old version.
-    eventually("a custom resource is refused", PATIENCE, || {
+    eventually("a custom resource is refused", WAIT_TIMEOUT, || {
         contains(&kubectl.fail(CREATE, WIDGET)?, "third runs 0.1.0")
     })?;
     let kubeconfig = masters[0].kubeconfig();
-    eventually("it is removed", PATIENCE, || {
+    eventually("it is removed", WAIT_TIMEOUT, || {
         xebec(&kubeconfig, &["member", "remove", "third"])
     })?;
-    eventually("it is written", PATIENCE, || {
+    eventually("it is written", WAIT_TIMEOUT, || {
         kubectl.run_with(CREATE, WIDGET).map(drop)
     })
 }

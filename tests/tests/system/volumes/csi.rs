@@ -3,7 +3,7 @@
 
 mod driver;
 mod failures;
-mod life;
+mod lifecycle;
 mod nodes;
 
 use anyhow::{Result, ensure};
@@ -51,8 +51,8 @@ fn run_pods(kubectl: &Kubectl, driver: &mut Driver, pods: &[&str]) -> Result<()>
 }
 
 fn say(kubectl: &Kubectl, pod: &str, command: &str) -> Result<String> {
-    let said = kubectl.run(&format!("exec {pod} -- sh -c '{command}'"))?;
-    Ok(said.trim().to_owned())
+    let printed = kubectl.run(&format!("exec {pod} -- sh -c '{command}'"))?;
+    Ok(printed.trim().to_owned())
 }
 
 /// Lets a claim of 320Mi ask for more, and waits until the pod of its name has that.

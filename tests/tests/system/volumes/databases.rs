@@ -11,7 +11,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
 const SERVERS: [&str; 3] = ["db-0", "db-1", "db-2"];
 const POSTGRESQL: &str = include_str!("databases/postgresql.yaml");
@@ -23,10 +23,10 @@ struct Cluster {
     _network: Network,
 }
 
-type Harm = fn(&mut Cluster) -> Result<()>;
+type Fault = fn(&mut Cluster) -> Result<()>;
 
 /// What happens, one after the other. Each leaves the cluster whole.
-const HARMS: [(&str, Harm); 5] = [
+const FAULTS: [(&str, Fault); 5] = [
     ("a server is killed", kill_a_server),
     ("the leading master is killed", kill_the_leader),
     ("a node restarts", restart_a_node),
@@ -52,7 +52,7 @@ fn databases_keep_their_rows() -> Result<()> {
         ask(&cluster.kubectls[0], server, "create table log (line text)")?;
     }
     let mut lines = Vec::new();
-    for (what, harm) in HARMS {
+    for (what, harm) in FAULTS {
         lines.push(what);
         for server in SERVERS {
             let insert = format!("insert into log values ($${what}$$)");
@@ -61,7 +61,7 @@ fn databases_keep_their_rows() -> Result<()> {
         let start = Instant::now();
         harm(&mut cluster).context(what)?;
         for server in SERVERS {
-            eventually("its rows are there", PATIENCE, || {
+            eventually("its rows are there", WAIT_TIMEOUT, || {
                 let kept = ask(&cluster.kubectls[0], server, "select line from log")?;
                 ensure!(kept.lines().eq(lines.iter().copied()), "{server}: {kept}");
                 Ok(())
@@ -103,10 +103,10 @@ fn found() -> Result<Cluster> {
 
 /// What the server answers to the statement.
 fn ask(kubectl: &Kubectl, server: &str, statement: &str) -> Result<String> {
-    let answer = kubectl.run(&format!(
+    let response = kubectl.run(&format!(
         "exec {server} -- psql -h /tmp -U postgres -Atqc '{statement}'"
     ))?;
-    Ok(answer.trim().to_owned())
+    Ok(response.trim().to_owned())
 }
 
 /// A field of a server's pod.
@@ -153,7 +153,7 @@ fn kill_a_server(cluster: &mut Cluster) -> Result<()> {
         "grep -lsz '^POD_UID={uid}$' /proc/[0-9]*/environ | cut -d/ -f3 | xargs kill -9; true"
     );
     run(Command::new("sh").args(["-c", &kill]), "")?.ok()?;
-    eventually("it was started again", PATIENCE, || {
+    eventually("it was started again", WAIT_TIMEOUT, || {
         let count = ".status.containerStatuses[0].restartCount";
         ensure!(field(kubectl, SERVERS[0], count)? == "1");
         Ok(())
@@ -185,7 +185,7 @@ fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
     cluster.machines[leader].kill()?;
     let psql = format!("exec {from} -- psql -h {address} -U postgres -Atqc 'select 1'");
     // PostgreSQL trusts itself alone: that it says so shows that it goes on.
-    eventually("others reach it", PATIENCE, || {
+    eventually("others reach it", WAIT_TIMEOUT, || {
         contains(&other.fail(&psql, "")?, "no pg_hba.conf entry")
     })?;
     cluster.machines[leader].spawn()?;
@@ -202,7 +202,7 @@ fn restart_a_node(cluster: &mut Cluster) -> Result<()> {
     let number = MASTERS.iter().position(|name| *name == node);
     let before = field(&kubectl, server, CONTAINER)?;
     cluster.machines[number.context("a master")?].restart()?;
-    eventually("it runs anew", PATIENCE, || {
+    eventually("it runs again", WAIT_TIMEOUT, || {
         let ready = field(&kubectl, server, ".status.containerStatuses[0].ready")?;
         let after = field(&kubectl, server, CONTAINER)?;
         ensure!(ready == "true" && after != before, "{before}, {after}");
@@ -218,7 +218,7 @@ fn drain_a_node(cluster: &mut Cluster) -> Result<()> {
     kubectl.run(&format!(
         "drain {node} --ignore-daemonsets --delete-emptydir-data --timeout=90s"
     ))?;
-    eventually("it waits", PATIENCE, || {
+    eventually("it waits", WAIT_TIMEOUT, || {
         let why = field(
             kubectl,
             server,
@@ -246,7 +246,7 @@ fn nothing_is_left(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("delete statefulset db --timeout=90s")?;
     ensure!(kubectl.run("get pvc --no-headers")?.lines().count() == 3);
     kubectl.run("delete pvc -l app=db --timeout=90s")?;
-    eventually("the volumes are gone", PATIENCE, || {
+    eventually("the volumes are gone", WAIT_TIMEOUT, || {
         let left = kubectl.run("get pv --no-headers")?;
         ensure!(left.is_empty(), "{left}");
         Ok(())

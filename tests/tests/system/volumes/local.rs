@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, binary, contains, eventually};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const MIB: u64 = 1 << 20;
 
 /// Two pods with a volume each, and one with a raw device.
@@ -68,7 +68,7 @@ fn a_volume_holds_its_size_grows_and_goes() -> Result<()> {
     grows(&kubectl)?;
     raw(&kubectl)?;
     kubectl.run("delete pod,pvc --all --timeout=90s")?;
-    eventually("the volumes are gone", PATIENCE, || {
+    eventually("the volumes are gone", WAIT_TIMEOUT, || {
         let left = kubectl.run("get pv --no-headers")?;
         ensure!(left.is_empty(), "{left}");
         Ok(())
@@ -81,12 +81,12 @@ fn written(kubectl: &Kubectl, pod: &str) -> Result<u64> {
     Ok(size.trim().parse()?)
 }
 
-/// Writes so many MiB more, as far as there is room.
+/// Writes so many MiB more, as far as there is free space.
 const APPEND: &str = "dd if=/dev/zero bs=1M oflag=append conv=notrunc,fsync of=/data/file count=";
 
 fn full(kubectl: &Kubectl) -> Result<()> {
-    let said = kubectl.fail(&format!("exec greedy -- {APPEND}400"), "")?;
-    contains(&said, "No space left on device")?;
+    let printed = kubectl.fail(&format!("exec greedy -- {APPEND}400"), "")?;
+    contains(&printed, "No space left on device")?;
     let size = written(kubectl, "greedy")?;
     // A file system keeps a part for itself.
     ensure!((160 * MIB..=320 * MIB).contains(&size), "{size}");
@@ -103,13 +103,13 @@ fn grows(kubectl: &Kubectl) -> Result<()> {
     let start = Instant::now();
     let patch = r#"{"spec":{"resources":{"requests":{"storage":"512Mi"}}}}"#;
     kubectl.run(&format!("patch pvc greedy -p {patch}"))?;
-    eventually("there is room again", PATIENCE, || {
+    eventually("there is room again", WAIT_TIMEOUT, || {
         kubectl
             .run(&format!("exec greedy -- {APPEND}100"))
             .map(drop)
     })?;
     println!("the volume has grown after {:.1?}", start.elapsed());
-    eventually("the claim says so", PATIENCE, || {
+    eventually("the claim says so", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get pvc greedy --no-headers")?, " 512Mi ")
     })?;
     let restarts = "get pod greedy -o jsonpath={.status.containerStatuses[0].restartCount}";
@@ -119,8 +119,8 @@ fn grows(kubectl: &Kubectl) -> Result<()> {
 
 fn raw(kubectl: &Kubectl) -> Result<()> {
     let device = "exec raw -- sh -c 'echo afloat > /dev/data && head -c 6 /dev/data && blockdev --getsize64 /dev/data'";
-    let said = kubectl.run(device)?;
-    let size = said.strip_prefix("afloat").context("what was written")?;
+    let printed = kubectl.run(device)?;
+    let size = printed.strip_prefix("afloat").context("what was written")?;
     let size: u64 = size.trim().parse()?;
     ensure!(size == 64 * MIB, "{size}");
     Ok(())
@@ -138,9 +138,9 @@ fn databases_outlive_faults() -> Result<()> {
         .arg("--data-dir")
         .arg(directory.path().join("chaos"));
     let output = command.output().context("chaos run")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    println!("{said}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    println!("{printed}");
     let why = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{said}\n{why}");
-    contains(&said, "volumes        holds")
+    ensure!(output.status.success(), "{printed}\n{why}");
+    contains(&printed, "volumes        holds")
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::{Cluster, Kubectl, contains, eventually};
 
-const SOON: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// A cluster with the nodes `a` and `b` and a class of each sort.
@@ -109,7 +109,7 @@ fn a_pod_waits_for_its_new_volume_and_goes_where_that_is() -> Result<()> {
     let (_cluster, kubectl) = cluster()?;
     pod_with_claim(&kubectl, "db", "made")?;
     let wanted = || {
-        eventually("the scheduler asks for a volume", SOON, || {
+        eventually("the scheduler asks for a volume", WAIT_TIMEOUT, || {
             wanted_on(&kubectl, "db")
         })
     };
@@ -119,10 +119,10 @@ fn a_pod_waits_for_its_new_volume_and_goes_where_that_is() -> Result<()> {
         "bound before its volume is there"
     );
 
-    // No room on that node, says the provisioner.
+    // No capacity on that node, says the provisioner.
     kubectl.run(&format!("cordon {first}"))?;
     kubectl.run(&format!("annotate pvc db {SELECTED_NODE}-"))?;
-    eventually("users are told", SOON, || {
+    eventually("users are told", WAIT_TIMEOUT, || {
         let events = kubectl.run("get events --field-selector involvedObject.name=db")?;
         contains(
             &events,
@@ -131,7 +131,7 @@ fn a_pod_waits_for_its_new_volume_and_goes_where_that_is() -> Result<()> {
     })?;
     let (claim, second) = wanted()?;
     ensure!(first != second, "asked for {first} again");
-    eventually("the pod says where it will run", SOON, || {
+    eventually("the pod says where it will run", WAIT_TIMEOUT, || {
         let pod = get(&kubectl, "pod db")?;
         ensure!(pod["status"]["nominatedNodeName"] == *second, "{pod}");
         Ok(())
@@ -143,7 +143,7 @@ fn a_pod_waits_for_its_new_volume_and_goes_where_that_is() -> Result<()> {
         "uid": claim["metadata"]["uid"],
     });
     create(&kubectl, made)?;
-    let node = eventually("the pod is bound", SOON, || node_of(&kubectl, "db"))?;
+    let node = eventually("the pod is bound", WAIT_TIMEOUT, || node_of(&kubectl, "db"))?;
     ensure!(node == second, "{node} in place of {second}");
     Ok(())
 }
@@ -156,7 +156,7 @@ fn free_volumes_are_given_to_one_claim_each() -> Result<()> {
     }
     let none = "didn't find available persistent volumes to bind";
     for name in ["one", "two", "three"] {
-        eventually("users are told", SOON, || {
+        eventually("users are told", WAIT_TIMEOUT, || {
             let pod = get(&kubectl, &format!("pod {name}"))?;
             contains(&pod["status"]["conditions"].to_string(), none)
         })?;
@@ -165,7 +165,7 @@ fn free_volumes_are_given_to_one_claim_each() -> Result<()> {
     create(&kubectl, volume("disk-b", "found", "b"))?;
     let names = ["one", "two", "three"];
     let placed = || names.map(|name| node_of(&kubectl, name).ok());
-    let nodes = eventually("two pods are bound", SOON, || {
+    let nodes = eventually("two pods are bound", WAIT_TIMEOUT, || {
         let nodes: Vec<_> = placed().into_iter().flatten().collect();
         ensure!(nodes.len() == 2, "{nodes:?}");
         Ok(nodes)
@@ -177,7 +177,7 @@ fn free_volumes_are_given_to_one_claim_each() -> Result<()> {
     }
 
     create(&kubectl, volume("disk-c", "found", "a"))?;
-    eventually("the third is bound as well", SOON, || {
+    eventually("the third is bound as well", WAIT_TIMEOUT, || {
         ensure!(placed().iter().all(Option::is_some));
         Ok(())
     })

@@ -83,11 +83,11 @@ async fn attach(
         )),
         ..Default::default()
     };
-    let answer = sidecars
+    let response = sidecars
         .controller()
         .controller_publish_volume(request)
         .await?;
-    let metadata = answer.into_inner().publish_context;
+    let metadata = response.into_inner().publish_context;
     Ok(json!({"attached": true, "attachmentMetadata": metadata, "attachError": null}))
 }
 

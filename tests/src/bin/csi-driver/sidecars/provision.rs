@@ -67,7 +67,7 @@ pub async fn make(claim: Arc<PersistentVolumeClaim>, sidecars: Arc<Sidecars>) ->
     let volume = serde_json::from_value(volume)?;
     match volumes.create(&PostParams::default(), &volume).await {
         Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(()),
-        answer => Ok(answer.map(drop)?),
+        response => Ok(response.map(drop)?),
     }
 }
 

@@ -58,11 +58,11 @@ pub async fn grow(claim: Arc<PersistentVolumeClaim>, sidecars: Arc<Sidecars>) ->
         )),
         ..Default::default()
     };
-    let answer = sidecars
+    let response = sidecars
         .controller()
         .controller_expand_volume(request)
         .await?;
-    let size = quantity(answer.into_inner().capacity_bytes);
+    let size = quantity(response.into_inner().capacity_bytes);
     let volumes: Api<PersistentVolume> = Api::all(sidecars.client.clone());
     let volume = volume.metadata.name.context("a volume")?;
     let grown = json!({"spec": {"capacity": {"storage": size}}});

@@ -29,7 +29,7 @@ pub async fn settle(snapshot: Arc<DynamicObject>, sidecars: Arc<Sidecars>) -> Re
         sidecars.controller().delete_snapshot(request).await?;
         match contents.delete(&content, &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => {}
-            answer => drop(answer?),
+            response => drop(response?),
         }
         return set_finalizer(&api, &snapshot, FINALIZER, false).await;
     }
@@ -63,7 +63,7 @@ pub async fn settle(snapshot: Arc<DynamicObject>, sidecars: Arc<Sidecars>) -> Re
     let object = serde_json::from_value(object)?;
     match contents.create(&PostParams::default(), &object).await {
         Err(kube::Error::Api(status)) if status.is_already_exists() => {}
-        answer => drop(answer?),
+        response => drop(response?),
     }
     let status = json!({"snapshotHandle": taken.snapshot_id, "readyToUse": true, "restoreSize": taken.size_bytes});
     merge_status(&contents, &content, status).await?;

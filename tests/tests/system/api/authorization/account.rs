@@ -1,7 +1,7 @@
-//! Requests as somebody: an admin who acts as users whose groups are their rights.
+//! Requests as somebody: an admin who acts as users whose groups are their permissions.
 //!
 //! A right is a group of its own: `get:pods/status` is bound to a role with just that verb on just that resource, in the
-//! whole cluster; `get:pods/status@a` is the same in the namespace `a`. An account is a list of rights.
+//! whole cluster; `get:pods/status@a` is the same in the namespace `a`. An account is a list of permissions.
 
 use std::time::Duration;
 
@@ -14,17 +14,17 @@ use tests::{messages_of, over_websocket};
 
 use super::routes::{NAMESPACES, Part};
 
-/// What two busy cores may take for an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// What two busy cores may take for a response.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An answer, whatever it is.
+/// A response, whatever it is.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Reply {
     pub code: u16,
     pub text: String,
 }
 
-impl Answer {
+impl Reply {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
@@ -66,16 +66,16 @@ impl Account {
         }
     }
 
-    /// Somebody with these rights and no others.
-    pub fn with(rights: impl IntoIterator<Item = String>) -> Self {
+    /// Somebody with these permissions and no others.
+    pub fn with(permissions: impl IntoIterator<Item = String>) -> Self {
         Self {
             user: "somebody".to_owned(),
-            groups: rights.into_iter().collect(),
+            groups: permissions.into_iter().collect(),
         }
     }
 }
 
-/// The media types that an answer may have.
+/// The media types that a response may have.
 fn accepted(form: &str) -> &'static str {
     match form {
         "protobuf" => "application/vnd.kubernetes.protobuf,application/json",
@@ -95,11 +95,11 @@ impl Api {
     }
 
     /// A request as the admin.
-    pub async fn admin(&self, method: &str, path: &str, body: Value) -> Result<Answer> {
+    pub async fn admin(&self, method: &str, path: &str, body: Value) -> Result<Reply> {
         self.ask(&Account::default(), method, path, body).await
     }
 
-    /// `method` is that of HTTP; behind a blank a patch names its form (`PATCH apply`), a read that of its answer
+    /// `method` is that of HTTP; behind a blank a patch names its form (`PATCH apply`), a read that of its response
     /// (`GET protobuf`).
     pub async fn ask(
         &self,
@@ -107,7 +107,7 @@ impl Api {
         method: &str,
         path: &str,
         body: Value,
-    ) -> Result<Answer> {
+    ) -> Result<Reply> {
         let (method, form) = method.split_once(' ').unwrap_or((method, "merge"));
         let content = match (method, form) {
             ("PATCH", "apply") => "application/apply-patch+yaml".to_owned(),
@@ -135,24 +135,24 @@ impl Api {
         let what = || format!("{method} {path}");
         let request = request.body(Body::from(body))?;
         let whole = async {
-            let answer = self.0.send(request).await?;
-            let (code, bytes) = match answer.status().as_u16() {
-                101 => (200, messages_of(answer).await?.concat()),
-                code => (code, answer.into_body().collect_bytes().await?.to_vec()),
+            let response = self.0.send(request).await?;
+            let (code, bytes) = match response.status().as_u16() {
+                101 => (200, messages_of(response).await?.concat()),
+                code => (code, response.into_body().collect_bytes().await?.to_vec()),
             };
             let text = String::from_utf8_lossy(&bytes).into_owned();
-            anyhow::Ok(Answer { code, text })
+            anyhow::Ok(Reply { code, text })
         };
-        let answer = tokio::time::timeout(PATIENCE, whole).await;
-        answer.with_context(what)?.with_context(what)
+        let response = tokio::time::timeout(WAIT_TIMEOUT, whole).await;
+        response.with_context(what)?.with_context(what)
     }
 
-    /// Makes the roles behind a part's rights, for the whole cluster and for the first namespace.
+    /// Makes the roles behind a part's permissions, for the whole cluster and for the first namespace.
     pub async fn grant(&self, part: &Part, verbs: &[&str]) -> Result<()> {
         const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
         for verb in verbs {
-            let right = part.right(verb);
-            let name = right.replace('/', ":");
+            let permission = part.permission(verb);
+            let name = permission.replace('/', ":");
             let role = json!({
                 "metadata": {"name": name},
                 "rules": [{"apiGroups": [part.group], "resources": [part.path()], "verbs": [verb]}],
@@ -167,10 +167,12 @@ impl Api {
                 })
             };
             let path = format!("{RBAC}/clusterrolebindings");
-            self.admin("POST", &path, binding(&right)).await?.ok()?;
+            self.admin("POST", &path, binding(&permission))
+                .await?
+                .ok()?;
             let namespace = NAMESPACES[0];
             let path = format!("{RBAC}/namespaces/{namespace}/rolebindings");
-            let group = format!("{right}@{namespace}");
+            let group = format!("{permission}@{namespace}");
             self.admin("POST", &path, binding(&group)).await?.ok()?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Custom resources among the others: rights, namespaces and subresources hold for them as for built-in kinds.
+//! Custom resources among the others: permissions, namespaces and subresources hold for them as for built-in kinds.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use super::account::Api;
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const GROUP: &str = "rights.example.com";
-/// How long definitions may take to be served.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const GROUP: &str = "authorization.example.com";
+/// How long CRDs may take to be served.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kind, plural, scope.
 const KINDS: [(&str, &str, &str); 2] = [
@@ -39,7 +39,7 @@ pub async fn define(api: &Api) -> Result<()> {
                 "names": {"kind": kind, "plural": plural},
             },
         });
-        api.admin("POST", DEFINITIONS, definition).await?.ok()?;
+        api.admin("POST", CRDS, definition).await?.ok()?;
     }
     let served = async {
         let path = format!("/apis/{GROUP}/v1");
@@ -52,7 +52,7 @@ pub async fn define(api: &Api) -> Result<()> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    match tokio::time::timeout(PATIENCE, served).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, served).await {
         Ok(outcome) => outcome,
         Err(_) => bail!("custom resources are not served"),
     }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
 use serde_json::Value;
 
-use super::AT_ONCE;
+use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Resource};
 
@@ -42,23 +42,24 @@ pub async fn a_namespace_shows_its_own(
         reads.extend(paths.map(|(method, path)| (resource, method, path)));
     }
     stream::iter(reads.into_iter().map(Ok))
-        .try_for_each_concurrent(2 * AT_ONCE, |(resource, method, path)| async move {
-            let rights = ["get", "list", "watch", "deletecollection"];
-            let right = |verb| format!("{}@{here}", resource.part("").right(verb));
-            let account = Account::with(rights.map(right));
-            let answer = api.ask(&account, method, &path, Value::Null).await?;
-            let shows = |namespace: &str| answer.text.contains(&format!("namespace {namespace}."));
+        .try_for_each_concurrent(2 * CONCURRENCY, |(resource, method, path)| async move {
+            let permissions = ["get", "list", "watch", "deletecollection"];
+            let permission = |verb| format!("{}@{here}", resource.part("").permission(verb));
+            let account = Account::with(permissions.map(permission));
+            let response = api.ask(&account, method, &path, Value::Null).await?;
+            let shows =
+                |namespace: &str| response.text.contains(&format!("namespace {namespace}."));
             ensure!(
-                answer.code == 200 && shows(here),
+                response.code == 200 && shows(here),
                 "{method} {path} hides its own: {} {}",
-                answer.code,
-                answer.text
+                response.code,
+                response.text
             );
             for other in &NAMESPACES[1..] {
                 ensure!(
                     !shows(other),
                     "{method} {path} shows {other}: {}",
-                    answer.text
+                    response.text
                 );
             }
             Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::AT_ONCE;
+use super::CONCURRENCY;
 use super::account::Api;
 
 /// Names of which some begin with others, as people choose them.
@@ -44,7 +44,7 @@ impl Part {
     }
 
     /// The group that holds the right to a verb.
-    pub fn right(&self, verb: &str) -> String {
+    pub fn permission(&self, verb: &str) -> String {
         format!("{verb}:{}.{}", self.path(), self.group)
     }
 }
@@ -167,7 +167,7 @@ pub async fn discover(api: &Api) -> Result<Vec<Resource>> {
     Ok(found)
 }
 
-/// An object of every stored kind, in every namespace; and the rights to all parts.
+/// An object of every stored kind, in every namespace; and the permissions to all parts.
 pub struct Fixture(BTreeMap<(String, String), String>);
 
 impl Fixture {
@@ -183,11 +183,11 @@ impl Fixture {
             }
         }
         stream::iter(parts.iter().map(Ok))
-            .try_for_each_concurrent(AT_ONCE, |part| api.grant(part, &VERBS))
+            .try_for_each_concurrent(CONCURRENCY, |part| api.grant(part, &VERBS))
             .await?;
         let names = stream::iter(resources.iter().filter(|r| r.is_stored()))
             .map(|resource| create(api, resource))
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(CONCURRENCY)
             .try_collect()
             .await?;
         Ok(Self(names))
@@ -213,10 +213,10 @@ async fn create(api: &Api, resource: &Resource) -> Result<((String, String), Str
             .unwrap_or_default()
             .to_owned();
         let path = resource.collection(namespace);
-        let answer = api.admin("POST", &path, object).await?;
+        let response = api.admin("POST", &path, object).await?;
         // Another version of the kind, or the cluster itself, has made it.
-        if answer.code != 409 {
-            answer.ok().with_context(|| {
+        if response.code != 409 {
+            response.ok().with_context(|| {
                 format!("{} needs a valid example in examples.json", resource.kind)
             })?;
         }

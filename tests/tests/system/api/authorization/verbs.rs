@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::AT_ONCE;
+use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Part, Resource, VERBS};
 
@@ -77,7 +77,7 @@ pub fn forms(resource: &Resource, namespace: &str, name: &str) -> Vec<Form> {
     forms
 }
 
-pub async fn one_right_opens_one_route(
+pub async fn one_permission_opens_one_route(
     api: &Api,
     resources: &[Resource],
     fixture: &Fixture,
@@ -96,33 +96,35 @@ pub async fn one_right_opens_one_route(
     }
     ensure!(questions.len() > 1000, "discovery lists next to nothing");
     stream::iter(questions.into_iter().map(Ok))
-        .try_for_each_concurrent(AT_ONCE, |(resource, namespace, form)| {
-            judge(api, resource, namespace, form)
+        .try_for_each_concurrent(CONCURRENCY, |(resource, namespace, form)| {
+            check_route(api, resource, namespace, form)
         })
         .await
 }
 
-async fn judge(api: &Api, resource: &Resource, namespace: &str, form: Form) -> Result<()> {
-    let needed = form.part.right(form.verb);
+async fn check_route(api: &Api, resource: &Resource, namespace: &str, form: Form) -> Result<()> {
+    let needed = form.part.permission(form.verb);
     let anybody = Account::with([]);
-    let answer = api.ask(
+    let response = api.ask(
         &anybody,
         form.method,
         &form.path,
         body(resource, namespace, &form),
     );
-    if !answer.await?.denies(form.verb, &form.part) {
-        // Everybody's by default, which `standing.txt` lists.
+    if !response.await?.denies(form.verb, &form.part) {
+        // Everybody's by default, which `builtin.txt` lists.
         return Ok(());
     }
     let others = resource.parts().into_iter().flat_map(|part| {
-        let rights = VERBS.map(|verb| part.right(verb));
-        rights.into_iter().filter(|right| *right != needed)
+        let permissions = VERBS.map(|verb| part.permission(verb));
+        permissions
+            .into_iter()
+            .filter(|permission| *permission != needed)
     });
     let here = format!("{needed}@{}", NAMESPACES[0]);
     let accounts = [
         ("the right alone", true, Account::with([needed.clone()])),
-        ("all rights but this", false, Account::with(others)),
+        ("all permissions but this", false, Account::with(others)),
         (
             "the right in one namespace",
             namespace == NAMESPACES[0],
@@ -131,15 +133,15 @@ async fn judge(api: &Api, resource: &Resource, namespace: &str, form: Form) -> R
     ];
     for (who, expected, account) in accounts {
         let body = body(resource, namespace, &form);
-        let answer = api.ask(&account, form.method, &form.path, body).await?;
-        let allowed = !answer.denies(form.verb, &form.part);
+        let response = api.ask(&account, form.method, &form.path, body).await?;
+        let allowed = !response.denies(form.verb, &form.part);
         ensure!(
             allowed == expected,
             "{} {} with {who}: {} {}, expected it {}",
             form.method,
             form.path,
-            answer.code,
-            answer.text,
+            response.code,
+            response.text,
             if expected {
                 "to be let through"
             } else {

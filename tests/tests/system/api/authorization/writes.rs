@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::AT_ONCE;
+use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Part, Resource};
 
@@ -46,14 +46,14 @@ fn namespace(resource: &Resource) -> &'static str {
 }
 
 fn account(part: &Part, verbs: &[&str]) -> Account {
-    Account::with(verbs.iter().map(|verb| part.right(verb)))
+    Account::with(verbs.iter().map(|verb| part.permission(verb)))
 }
 
 /// Neither an update, nor a patch, nor any subresource makes an object for somebody who may not create it.
 pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -> Result<()> {
     let stored = resources.iter().filter(|resource| resource.is_stored());
     stream::iter(stored.map(Ok))
-        .try_for_each_concurrent(AT_ONCE, |resource| async move {
+        .try_for_each_concurrent(CONCURRENCY, |resource| async move {
             let one = format!("{}/missing", resource.collection(namespace(resource)));
             let mut object = resource.example(namespace(resource));
             object["metadata"]["name"] = json!("missing");
@@ -68,16 +68,21 @@ pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -
                 };
                 for method in ["PUT", "PATCH merge", "PATCH apply", "POST"] {
                     let path = format!("{path}?fieldManager=f");
-                    let answer = api.ask(&account, method, &path, object.clone()).await?;
-                    ensure!(answer.code >= 400, "{method} {path}: {}", answer.text);
+                    let response = api.ask(&account, method, &path, object.clone()).await?;
+                    ensure!(response.code >= 400, "{method} {path}: {}", response.text);
                     if (method, part.subresource.as_str()) == ("PATCH apply", "") {
-                        let refused = answer.denies("create", &part);
-                        ensure!(refused, "{method} {path}: {} {}", answer.code, answer.text);
+                        let refused = response.denies("create", &part);
+                        ensure!(
+                            refused,
+                            "{method} {path}: {} {}",
+                            response.code,
+                            response.text
+                        );
                     }
                 }
             }
-            let answer = api.admin("GET", &one, Value::Null).await?;
-            ensure!(answer.code == 404, "{one} was made: {}", answer.text);
+            let response = api.admin("GET", &one, Value::Null).await?;
+            ensure!(response.code == 404, "{one} was made: {}", response.text);
             Ok(())
         })
         .await
@@ -114,7 +119,7 @@ pub async fn subresources_change_their_part(
         .chunk_by(|(a, _), (b, _)| a.kind == b.kind)
         .collect();
     stream::iter(kinds.into_iter().map(Ok))
-        .try_for_each_concurrent(AT_ONCE, |attempts| async move {
+        .try_for_each_concurrent(CONCURRENCY, |attempts| async move {
             for (resource, part) in attempts {
                 change_everything(api, resource, part, fixture.name(resource)).await?;
             }
@@ -170,12 +175,12 @@ async fn change_everything(api: &Api, resource: &Resource, part: &Part, name: &s
             {
                 continue;
             }
-            let answer = api.ask(&account, method, &path, object).await?;
+            let response = api.ask(&account, method, &path, object).await?;
             let now = api.admin("GET", &one, Value::Null).await?.ok()?;
             ensure!(
                 now.pointer(&pointer) != Some(&value),
                 "{method} {path} changed {pointer}: {}",
-                answer.text
+                response.text
             );
         }
     }

@@ -133,7 +133,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "the pod goes",
     ),
     (
-        "control-plane/controllers/src/volumes/growth.rs",
+        "control-plane/controllers/src/volumes/expansion.rs",
         &["ControllerResizeError", "FileSystemResizePending"],
         "each stage replaces the one before; the last one leaves none",
     ),

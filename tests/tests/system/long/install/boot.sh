@@ -20,6 +20,8 @@ mkdir "$folder/root"
 mount -o loop "$folder/disk" "$folder/root"
 cd "$folder/root"
 mount -t proc proc proc
+# No namespace holds these sysctls.
+for group in fs kernel vm; do mount --bind -o ro proc/sys/$group proc/sys/$group; done
 mount -t sysfs -o ro sysfs sys
 mount -t tmpfs tmpfs sys/fs/cgroup
 while read -r _ point kind options _; do

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tests::{Host, Output, Process, cache, eventually, repository, run};
 
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// A command that takes longer is named in the test's output.
 const SLOW: Duration = Duration::from_secs(3);
 
@@ -21,7 +21,7 @@ find /sys/fs/cgroup -type d -name 'pod*'
 find /etc /usr /var /opt -name '*xebec*' -o -name kubelet -o -path '/var/log/pods*' -o -path '/var/log/containers*' -o -path '/var/lib/cni*'
 ";
 
-pub struct Fresh {
+pub struct FreshMachine {
     /// Its process 1.
     init: String,
     holder: Process,
@@ -29,9 +29,9 @@ pub struct Fresh {
     pub host: Host,
 }
 
-impl Fresh {
+impl FreshMachine {
     pub fn boot(host: Host, name: &str) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("xebec-test-").tempdir()?;
+        let directory = tempfile::tempdir()?;
         let mut command = host.command("sh");
         command.arg(repository().join("tests/tests/system/long/install/boot.sh"));
         command
@@ -39,7 +39,7 @@ impl Fresh {
             .arg(directory.path())
             .arg(name);
         let holder = Process::start(&mut command, &directory.path().join("log"))?;
-        let init = eventually("systemd starts", PATIENCE, || {
+        let init = eventually("systemd starts", WAIT_TIMEOUT, || {
             let child = ["--parent", &holder.pid().to_string(), "--exact", "systemd"];
             run(Command::new("pgrep").args(child), "")?.ok()
         });
@@ -49,7 +49,7 @@ impl Fresh {
             directory,
             host,
         };
-        eventually("it has booted", PATIENCE, || {
+        eventually("it has booted", WAIT_TIMEOUT, || {
             machine.run("systemctl is-active multi-user.target ssh")
         })?;
         Ok(machine)
@@ -78,11 +78,11 @@ impl Fresh {
         let path = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
         let environment = [("HOME", "/root"), ("PATH", path)];
         let begun = Instant::now();
-        let said = run(command.env_clear().envs(environment), "");
+        let printed = run(command.env_clear().envs(environment), "");
         if begun.elapsed() > SLOW {
             println!("{:.0?} for {script:?}", begun.elapsed());
         }
-        said
+        printed
     }
 
     pub fn run(&self, script: &str) -> Result<String> {
@@ -91,10 +91,10 @@ impl Fresh {
 
     /// All that a script says which must fail.
     pub fn fail(&self, script: &str) -> Result<String> {
-        let said = self.shell(script)?;
-        ensure!(!said.success, "{script} succeeds: {}", said.stdout);
-        println!("$ {script}\n{}{}", said.stdout, said.stderr);
-        Ok(said.stdout + &said.stderr)
+        let printed = self.shell(script)?;
+        ensure!(!printed.success, "{script} succeeds: {}", printed.stdout);
+        println!("$ {script}\n{}{}", printed.stdout, printed.stderr);
+        Ok(printed.stdout + &printed.stderr)
     }
 
     pub fn kubectl(&self, arguments: &str) -> Result<String> {
@@ -113,12 +113,12 @@ impl Fresh {
     }
 }
 
-impl Drop for Fresh {
+impl Drop for FreshMachine {
     fn drop(&mut self) {
         eprintln!("{}", self.run("journalctl --lines=40").unwrap_or_default());
         let cleared = self.holder.signal("KILL").and_then(|()| {
             let remove = r#"find /sys/fs/cgroup -depth -type d -path "*/${1##*/}*" -delete"#;
-            eventually("its cgroups are empty", PATIENCE, || {
+            eventually("its cgroups are empty", WAIT_TIMEOUT, || {
                 run(
                     Command::new("sh")
                         .args(["-c", remove, "sh"])

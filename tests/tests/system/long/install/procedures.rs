@@ -10,7 +10,7 @@ use tests::{
     Network, bare, binary, block, contains, eventually, kubectls, no_procedure_left_out, run,
 };
 
-use super::fresh::{Fresh, PATIENCE};
+use super::fresh::{FreshMachine, WAIT_TIMEOUT};
 
 const BACKUPS: &str = "docs/backups.md";
 const HA: &str = "docs/ha.md";
@@ -24,7 +24,13 @@ struct Operator {
 }
 
 impl Operator {
-    fn follow(&mut self, on: &Fresh, page: &str, heading: &str, number: usize) -> Result<String> {
+    fn follow(
+        &mut self,
+        on: &FreshMachine,
+        page: &str,
+        heading: &str,
+        number: usize,
+    ) -> Result<String> {
         let lines = block(page, heading, number)?;
         self.run.extend(lines.iter().map(|line| bare(line)));
         let script = lines
@@ -33,14 +39,14 @@ impl Operator {
             .replace("192.0.2.11", &self.master)
             .replace("FILE", "/root/snapshot")
             .replace("K10…", &self.token);
-        let said = on.run(&format!(
+        let printed = on.run(&format!(
             "export KUBECONFIG=/var/lib/xebec/server/admin.kubeconfig\n{script}"
         ))?;
-        println!("$ {script}\n{said}");
-        if let Some(token) = said.lines().find(|line| line.starts_with("K10")) {
+        println!("$ {script}\n{printed}");
+        if let Some(token) = printed.lines().find(|line| line.starts_with("K10")) {
             token.clone_into(&mut self.token);
         }
-        Ok(said)
+        Ok(printed)
     }
 }
 
@@ -56,7 +62,7 @@ fn installed_masters_are_restored_replaced_reset_and_rejoined() -> Result<()> {
     std::os::unix::fs::symlink(kubectls().pop().context("no kubectl")?, &kubectl)?;
     let network = Network::new()?;
     let boot = |number: u8| {
-        let machine = Fresh::boot(network.host(10 + number)?, &format!("master-{number}"))?;
+        let machine = FreshMachine::boot(network.host(10 + number)?, &format!("master-{number}"))?;
         machine.give(&program)?;
         machine.give(&kubectl)?;
         machine.run("mv xebec kubectl /usr/bin")?;
@@ -96,21 +102,21 @@ fn installed_masters_are_restored_replaced_reset_and_rejoined() -> Result<()> {
     no_procedure_left_out(&operator.run)
 }
 
-fn restore(operator: &mut Operator, [first, second, third]: &[Fresh; 3]) -> Result<()> {
+fn restore(operator: &mut Operator, [first, second, third]: &[FreshMachine; 3]) -> Result<()> {
     first.kubectl("create configmap kept")?;
     let file = operator.follow(first, BACKUPS, "Take a snapshot now", 0)?;
     first.run(&format!("ln -s {} snapshot", file.trim()))?;
     first.kubectl("create configmap later")?;
     // A bad file stops nothing.
     let before = first.invocation()?;
-    let said = first.fail("head -c 4096 snapshot >cut; xebec cluster restore cut")?;
-    contains(&said, "nothing was restored")?;
+    let printed = first.fail("head -c 4096 snapshot >cut; xebec cluster restore cut")?;
+    contains(&printed, "nothing was restored")?;
     ensure!(first.invocation()? == before);
 
     operator.follow(first, BACKUPS, "Restore", 0)?;
     first.run("test -f snapshot; test -f /var/lib/xebec/server/replaced/*/store/store.json")?;
     for other in [second, third] {
-        eventually("it says how to rejoin", PATIENCE, || {
+        eventually("it says how to rejoin", WAIT_TIMEOUT, || {
             other.run("journalctl --unit xebec-server | grep 'run .xebec cluster rejoin. on this'")
         })?;
         operator.follow(other, BACKUPS, "Restore", 1)?;
@@ -124,7 +130,7 @@ fn restore(operator: &mut Operator, [first, second, third]: &[Fresh; 3]) -> Resu
     Ok(())
 }
 
-fn change_cas(operator: &mut Operator, first: &Fresh, second: &Fresh) -> Result<()> {
+fn change_cas(operator: &mut Operator, first: &FreshMachine, second: &FreshMachine) -> Result<()> {
     let sums = "cd /var/lib/xebec/server/tls; sha256sum etcd/peer-ca.key etcd/server-ca.key front-proxy-ca.key";
     let before = first.run(sums)?;
     operator.follow(first, "docs/operations.md", "Make new CAs", 0)?;
@@ -140,7 +146,10 @@ fn change_cas(operator: &mut Operator, first: &Fresh, second: &Fresh) -> Result<
 }
 
 /// On the machine that was lost, which has nothing of the cluster.
-fn restore_elsewhere(operator: &mut Operator, [first, second, new]: &[Fresh; 3]) -> Result<()> {
+fn restore_elsewhere(
+    operator: &mut Operator,
+    [first, second, new]: &[FreshMachine; 3],
+) -> Result<()> {
     first.kubectl("create secret generic kept --from-literal=k=v")?;
     first.run("rm snapshot; xebec snapshot save snapshot")?;
     operator.follow(first, BACKUPS, "Take a snapshot now", 1)?;
@@ -155,21 +164,21 @@ fn restore_elsewhere(operator: &mut Operator, [first, second, new]: &[Fresh; 3])
         &new.kubectl("get secret kept -o 'jsonpath={.data.k}'")?,
         "dg==",
     )?;
-    eventually("the master that is left over stops", PATIENCE, || {
+    eventually("the master that is left over stops", WAIT_TIMEOUT, || {
         second.run("test -f /var/lib/xebec/server/left-out.json")
     })?;
     voters(new, 1)
 }
 
 /// The machine is as new, and its cluster was not told.
-fn lose(machine: &Fresh) -> Result<()> {
+fn lose(machine: &FreshMachine) -> Result<()> {
     machine
         .run("systemctl stop xebec-server; xebec uninstall --purge")
         .map(drop)
 }
 
-fn voters(machine: &Fresh, wanted: usize) -> Result<()> {
-    eventually("all vote", PATIENCE, || {
+fn voters(machine: &FreshMachine, wanted: usize) -> Result<()> {
+    eventually("all vote", WAIT_TIMEOUT, || {
         let list = machine.run("xebec member list")?;
         let votes = list.matches(" voter ").count() + list.matches(" leader ").count();
         ensure!(votes == wanted, "{list}");

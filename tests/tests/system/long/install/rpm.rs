@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::contains;
 
-use super::fresh::Fresh;
+use super::fresh::FreshMachine;
 use super::upgrade::CONTAINERS;
 use crate::packages::Packages;
 
@@ -20,7 +20,7 @@ rpmbuild -bb machine.spec
 rpm --install rpmbuild/RPMS/noarch/machine-*.rpm
 ";
 
-pub fn is_installed_upgraded_and_erased(packages: &Packages, machine: &Fresh) -> Result<()> {
+pub fn is_installed_upgraded_and_erased(packages: &Packages, machine: &FreshMachine) -> Result<()> {
     machine.give(&packages.file("*.rpm")?)?;
     contains(&machine.fail(INSTALL)?, "runc is needed")?;
     machine.run(DECLARE_DEPENDENCIES)?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::{contains, released};
 
-use super::fresh::Fresh;
+use super::fresh::FreshMachine;
 use super::{Reader, UPGRADES};
 use crate::packages::Packages;
 
@@ -13,12 +13,12 @@ pub const CONTAINERS: &str =
 pub fn there_and_back(
     reader: &mut Reader,
     packages: &Packages,
-    machines: [&Fresh; 3],
+    machines: [&FreshMachine; 3],
 ) -> Result<()> {
     let [first, ..] = machines;
     contains(
         &first.fail("xebec upgrade xebec_*.deb")?,
-        "--ssh sets how machines are reached",
+        "--ssh sets the command that connects to machines",
     )?;
     let key =
         first.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")?;
@@ -43,15 +43,15 @@ pub fn there_and_back(
     } else {
         first.run("cp /usr/bin/xebec .; echo >>xebec")?;
     }
-    let said = first.run("xebec upgrade --settle 0s ./xebec")?;
-    ensure!(said.matches(": healthy").count() == 3, "{said}");
+    let printed = first.run("xebec upgrade --settle 0s ./xebec")?;
+    ensure!(printed.matches(": healthy").count() == 3, "{printed}");
     // The package restarts nothing.
     let before = first.invocation()?;
     first.run("dpkg --install xebec_*.deb")?;
     ensure!(before == first.invocation()?);
-    let said = reader.follow(first, UPGRADES, "Upgrade a cluster")?;
-    ensure!(said.matches(": healthy").count() == 3, "{said}");
-    contains(&said, "3. node-1")?;
+    let printed = reader.follow(first, UPGRADES, "Upgrade a cluster")?;
+    ensure!(printed.matches(": healthy").count() == 3, "{printed}");
+    contains(&printed, "3. node-1")?;
     let snapshots =
         "find /var/lib/xebec -name 'before-upgrade-*' -exec xebec snapshot status {} ';'";
     ensure!(
@@ -75,7 +75,7 @@ pub fn there_and_back(
 }
 
 /// A version that is too far, and one that does not start.
-fn doubts([first, second, node]: [&Fresh; 3]) -> Result<()> {
+fn doubts([first, second, node]: [&FreshMachine; 3]) -> Result<()> {
     let upgrade_to = |version| {
         first.fail(&format!(
             r#"printf '#!/bin/sh\ncase "$*" in --version|*--help) echo xebec {version};; *) echo it is broken; exit 1;; esac' >next
@@ -97,9 +97,9 @@ fn doubts([first, second, node]: [&Fresh; 3]) -> Result<()> {
     let beside = "flock /run/xebec-upgrade.lock xebec upgrade next";
     contains(&first.fail(beside)?, "another upgrade")?;
     ensure!(before == invocations()?);
-    let said = upgrade_to(env!("CARGO_PKG_VERSION"))?;
+    let printed = upgrade_to(env!("CARGO_PKG_VERSION"))?;
     for part in ["it is broken", "stopped after 0 of 3", ") again"] {
-        contains(&said, part)?;
+        contains(&printed, part)?;
     }
     ensure!(
         before

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, contains, eventually};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A Deployment that uses twice what it asks for, all the time, and a pod with an init container that has failed once.
 const PODS: &str = r#"
@@ -56,7 +56,7 @@ fn a_busy_deployment_grows_and_top_shows_it() -> Result<()> {
     let cluster = Cluster::with_node_and(&["--horizontal-pod-autoscaler-sync-period=2s"])?;
     let kubectl = cluster.kubectl()?;
     kubectl.run_with("apply -f -", PODS)?;
-    eventually("the Deployment has grown", PATIENCE, || {
+    eventually("the Deployment has grown", WAIT_TIMEOUT, || {
         let replicas = kubectl.run("get deployment busy -o jsonpath={.status.readyReplicas}")?;
         let scaler = kubectl.run("describe hpa busy")?;
         ensure!(replicas == "2", "{replicas:?} replicas\n{scaler}");
@@ -81,7 +81,7 @@ fn millicores(line: &str, column: usize) -> Result<u32> {
 }
 
 fn top(kubectl: &Kubectl) -> Result<()> {
-    let pods = eventually("all pods were measured", PATIENCE, || {
+    let pods = eventually("all pods were measured", WAIT_TIMEOUT, || {
         let pods = kubectl.run("top pod --containers --sort-by=cpu --no-headers")?;
         ensure!(pods.lines().count() == 3, "{pods}");
         Ok(pods)

@@ -11,11 +11,11 @@ const ALL: [usize; 3] = [0, 1, 2];
 fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
     let arguments = "--command-timeout=20s check perf --load=s --auto-compact --auto-defrag";
     let output = ctl.run(arguments, "")?;
-    let said = output.stdout + &output.stderr;
-    println!("{said}");
-    let failed = failed_lines(&said)?;
+    let printed = output.stdout + &output.stderr;
+    println!("{printed}");
+    let failed = failed_lines(&printed)?;
     let expected = failed.is_empty();
-    ensure!(output.success == expected, "it ended otherwise: {said}");
+    ensure!(output.success == expected, "it ended otherwise: {printed}");
     Ok(failed)
 }
 

@@ -2,8 +2,8 @@
 //! against one server, with a clock and an eye on its memory.
 
 mod client;
-mod judge;
 mod kinds;
+mod measure;
 mod store;
 
 use std::fmt::Write;
@@ -12,14 +12,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use client::Client;
 use http::Method;
-use judge::{Memory, Neighbour, limit};
 use kinds::{KINDS, Kind};
+use measure::{Memory, Neighbour, limit};
 use tests::{Cluster, eventually_async};
 use tokio::time::timeout;
 
 /// How long the neighbour is watched without load.
 const UNLOADED: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_takes_the_server_down_or_holds_up_others() -> Result<()> {
@@ -30,7 +30,7 @@ async fn no_request_takes_the_server_down_or_holds_up_others() -> Result<()> {
     let mut table = String::new();
     let mut failed = 0;
     for kind in KINDS {
-        let verdict = match judge(kind, &server, allowed).await {
+        let verdict = match check_kind(kind, &server, allowed).await {
             Ok(verdict) => verdict,
             Err(error) => {
                 // What it left behind is not the next one's fault.
@@ -56,7 +56,7 @@ async fn idle_connections_leave_files_to_the_store() -> Result<()> {
     let cluster = Cluster::with_open_files(FILES)?;
     let client = Client::of(&cluster).await?;
     let neighbour = Neighbour::start(client.clone());
-    // Those for whom there is no place wait before the door.
+    // Connections beyond the limit wait in the backlog.
     let connections = (0..FILES + 100).map(|_| timeout(UNLOADED, client.connect("http/1.1")));
     let idle = futures::future::join_all(connections).await;
     let open = idle.iter().filter(|one| matches!(one, Ok(Ok(_)))).count();
@@ -64,9 +64,9 @@ async fn idle_connections_leave_files_to_the_store() -> Result<()> {
     tokio::time::sleep(UNLOADED).await;
     neighbour.waited().context("the neighbour goes on")?;
     drop(idle);
-    eventually_async("there is place again", PATIENCE, || async {
-        let answer = client.call(Method::GET, "/readyz", &[], "").await?;
-        ensure!(answer.status == 200);
+    eventually_async("there is place again", WAIT_TIMEOUT, || async {
+        let response = client.call(Method::GET, "/readyz", &[], "").await?;
+        ensure!(response.status == 200);
         Ok(())
     })
     .await
@@ -92,7 +92,7 @@ impl Server {
     }
 }
 
-async fn judge(kind: &Kind, server: &Server, allowed: Duration) -> Result<String> {
+async fn check_kind(kind: &Kind, server: &Server, allowed: Duration) -> Result<String> {
     let memory = Memory::watch(server.pid)?;
     let neighbour = Neighbour::start(server.client.clone());
     let outcome = (kind.ask)(&server.client).await;

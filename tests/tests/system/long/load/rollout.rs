@@ -17,10 +17,10 @@ fn a_rolling_update_outlives_the_leading_master() -> Result<()> {
     // A build without optimizations on a busy machine: how long is the long form's business.
     command.args(["--write-limit=0", "--bind-limit=0"]);
     let output = command.output().context("chaos rollout")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    println!("{said}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    println!("{printed}");
     let why = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{said}\n{why}");
-    contains(&said, "each bound once and run once")?;
-    contains(&said, ", lost: 0")
+    ensure!(output.status.success(), "{printed}\n{why}");
+    contains(&printed, "each bound once and run once")?;
+    contains(&printed, ", lost: 0")
 }

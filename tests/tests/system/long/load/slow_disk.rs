@@ -1,4 +1,4 @@
-//! Three members whose disks are slow: `chaos slow-disk` in a short form. It judges by itself.
+//! Three members whose disks are slow: `chaos slow-disk` in a short form. It checks its own results.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ const STEP: &str = "2";
 #[test]
 fn members_with_slow_disks_refuse_nothing_and_lose_nothing() -> Result<()> {
     let xebec = binary()?;
-    let built = xebec.parent().context("the binary lies in a folder")?;
+    let built = xebec.parent().context("the binary is in a folder")?;
     let (chaos, shim) = (built.join("chaos"), built.join("libslow_fsync.so"));
     for file in [&chaos, &shim] {
         ensure!(
@@ -33,7 +33,10 @@ fn members_with_slow_disks_refuse_nothing_and_lose_nothing() -> Result<()> {
         .arg(format!("--start=xebec={}", xebec.display()))
         .arg(format!("--shim={}", shim.display()))
         .arg(format!("--data-dir={}", directory.path().display()));
-    let said = run(&mut command, "")?.ok()?;
-    ensure!(said.contains("after the disk is well again"), "{said}");
+    let printed = run(&mut command, "")?.ok()?;
+    ensure!(
+        printed.contains("after the disk is well again"),
+        "{printed}"
+    );
     Ok(())
 }

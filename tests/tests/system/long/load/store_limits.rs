@@ -9,7 +9,7 @@ use etcd_client::Client;
 use tests::{Process, binary, eventually_async, free_port};
 
 /// What a busy machine may take for one step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SOFT: u64 = 256;
 const HARD: u64 = 640;
 /// More than the half that connections may have; those that wait do so in the listener's queue, which is short.
@@ -36,7 +36,7 @@ async fn idle_connections_leave_the_store_its_files() -> Result<()> {
             free_port()?
         ));
     let mut process = Process::start(&mut command, &folder.path().join("log"))?;
-    let mut client = eventually_async("it answers", PATIENCE, || async {
+    let mut client = eventually_async("it answers", WAIT_TIMEOUT, || async {
         let mut client = Client::connect([&url], None).await?;
         client.get("ready", None).await?;
         Ok(client)
@@ -62,7 +62,7 @@ async fn idle_connections_leave_the_store_its_files() -> Result<()> {
     let open = std::fs::read_dir(format!("/proc/{}/fd", process.pid()))?.count() as u64;
     ensure!(open < HARD * 3 / 4, "{open} open files");
     drop(idle);
-    eventually_async("new connections are served again", PATIENCE, || async {
+    eventually_async("new connections are served again", WAIT_TIMEOUT, || async {
         let mut client = Client::connect([&url], None).await?;
         let found = client.get("k23", None).await?;
         ensure!(found.count() == 1);

@@ -58,8 +58,8 @@ async fn create(masters: &[Master; 3]) -> Result<()> {
     });
     let started = std::time::Instant::now();
     let mut made = 0;
-    for answer in join_all(creations).await {
-        match answer {
+    for response in join_all(creations).await {
+        match response {
             Ok(_) => made += 1,
             Err(Error::Api(status)) if status.message.contains("exceeded quota: q") => {}
             Err(error) => return Err(error).context("neither made nor over the quota"),

@@ -129,7 +129,7 @@ def maintenance(client):
         check("writes are refused then", "database space exceeded" in str(error))
     client.disarm_alarm()
     client.put("m/a", "1")
-    check("the alarm is taken back", list(client.list_alarms()) == [])
+    check("the alarm is disarmed", list(client.list_alarms()) == [])
     client.defragment()
     client.hash()
     client.compact(client.get("m/a")[1].mod_revision)

@@ -83,7 +83,7 @@ def main():
     check("a failover is asked for", two.manual_failover("one", "two"))
     until("the failover is seen", lambda: two.get_cluster().failover)
     check("the failover names both", (lambda f: (f.leader, f.candidate))(two.cluster.failover) == ("one", "two"))
-    check("the failover is taken back", two.manual_failover(None, None, version=two.cluster.failover.version))
+    check("the failover is cancelled", two.manual_failover(None, None, version=two.cluster.failover.version))
     until("it is gone", lambda: not two.get_cluster().failover)
     check("history is written", two.set_history_value("[[1,2,\"reason\"]]"))
     sync = two.write_sync_state("one", ["two"], None, version=None)

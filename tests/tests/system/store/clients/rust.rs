@@ -11,14 +11,14 @@ use etcd_client::{
 };
 use tests::{StoreCluster, eventually_async};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn connect(cluster: &StoreCluster, members: &[usize]) -> Result<Client> {
     let endpoints = cluster.endpoints(members);
     let endpoints: Vec<&str> = endpoints.split(',').collect();
     let options = ConnectOptions::new()
-        .with_timeout(LIMIT)
-        .with_keep_alive(Duration::from_secs(1), LIMIT)
+        .with_timeout(WAIT_TIMEOUT)
+        .with_keep_alive(Duration::from_secs(1), WAIT_TIMEOUT)
         .with_require_leader(true);
     Ok(Client::connect(endpoints, Some(options)).await?)
 }
@@ -76,9 +76,9 @@ async fn transactions(client: &mut Client) -> Result<()> {
             TxnOp::txn(nested),
         ])
         .or_else(vec![TxnOp::delete("t/a", None)]);
-    let answer = client.txn(txn.clone()).await?;
-    ensure!(answer.succeeded(), "{answer:?}");
-    let answers = answer.op_responses();
+    let reply = client.txn(txn.clone()).await?;
+    ensure!(reply.succeeded(), "{reply:?}");
+    let answers = reply.op_responses();
     let [
         TxnOpResponse::Put(_),
         TxnOpResponse::Get(get),
@@ -102,7 +102,7 @@ async fn transactions(client: &mut Client) -> Result<()> {
 }
 
 async fn next(stream: &mut WatchStream) -> Result<WatchResponse> {
-    let message = tokio::time::timeout(LIMIT, stream.message()).await;
+    let message = tokio::time::timeout(WAIT_TIMEOUT, stream.message()).await;
     message.context("no answer")??.context("the stream ended")
 }
 
@@ -195,7 +195,7 @@ async fn leases(client: &mut Client) -> Result<()> {
     let bound = PutOptions::new().with_lease(short.id());
     client.put("l/b", "1", Some(bound)).await?;
     let reader = client.kv_client();
-    eventually_async("the key ends with its lease", LIMIT, async || {
+    eventually_async("the key ends with its lease", WAIT_TIMEOUT, async || {
         let found = reader.clone().get("l/b", None).await?;
         ensure!(found.kvs().is_empty(), "{found:?}");
         Ok(())
@@ -211,7 +211,7 @@ async fn locks(client: &mut Client) -> Result<()> {
     let waits = tokio::spawn(async move { other.lock("mutex", None).await });
     let in_line = GetOptions::new().with_prefix().with_count_only();
     let reader = client.kv_client();
-    eventually_async("two are in line", LIMIT, async || {
+    eventually_async("two are in line", WAIT_TIMEOUT, async || {
         let count = reader.clone().get("mutex/", Some(in_line.clone())).await?;
         ensure!(count.count() == 2, "{count:?}");
         Ok(())
@@ -219,7 +219,7 @@ async fn locks(client: &mut Client) -> Result<()> {
     .await?;
     ensure!(!waits.is_finished(), "two hold the lock");
     client.unlock(held).await?;
-    let second = tokio::time::timeout(LIMIT, waits).await???;
+    let second = tokio::time::timeout(WAIT_TIMEOUT, waits).await???;
     client.unlock(second.key()).await?;
     Ok(())
 }
@@ -277,7 +277,7 @@ async fn maintenance(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// The leader gives way, a learner comes and goes.
+/// Leadership is transferred, a learner comes and goes.
 async fn members(cluster: &StoreCluster) -> Result<()> {
     let leader = cluster.leader(&[0, 1, 2])?;
     let next = (leader + 1) % 3;

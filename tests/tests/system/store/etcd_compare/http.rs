@@ -1,4 +1,4 @@
-//! Plain HTTP/1.1 as curl would speak it: one request per connection, the answer in parts as they come.
+//! Plain HTTP/1.1 as curl would speak it: one request per connection, the response in parts as they come.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use tokio::net::TcpStream;
 
 use super::session::{Session, comparable};
 
-/// How long an answer may take on a busy machine.
-const LIMIT: Duration = Duration::from_secs(20);
+/// How long a response may take on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub struct Answer {
+pub struct Reply {
     pub status: String,
     content_type: String,
     length: Option<usize>,
     reader: BufReader<TcpStream>,
 }
 
-/// Sends a request and reads the head of its answer.
-pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Answer> {
+/// Sends a request and reads the head of its response.
+pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Reply> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -44,7 +44,7 @@ pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Ans
             _ => {}
         }
     }
-    Ok(Answer {
+    Ok(Reply {
         status: status.trim().to_owned(),
         content_type,
         length,
@@ -52,7 +52,7 @@ pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Ans
     })
 }
 
-impl Answer {
+impl Reply {
     /// The whole body, put together from its chunks.
     pub async fn body(mut self) -> Result<String> {
         let mut body = Vec::new();
@@ -78,7 +78,7 @@ impl Answer {
             chunk.truncate(size);
             anyhow::Ok((size > 0).then(|| String::from_utf8(chunk)).transpose()?)
         };
-        tokio::time::timeout(LIMIT, read)
+        tokio::time::timeout(WAIT_TIMEOUT, read)
             .await
             .context("no chunk")?
     }
@@ -91,9 +91,9 @@ pub async fn exchange(
     path: &str,
     body: &str,
 ) -> Result<Value> {
-    let answer = send(session.port, method, path, body).await?;
-    let (status, content_type) = (answer.status.clone(), answer.content_type.clone());
-    let text = answer.body().await?;
+    let response = send(session.port, method, path, body).await?;
+    let (status, content_type) = (response.status.clone(), response.content_type.clone());
+    let text = response.body().await?;
     let mut value = serde_json::from_str(&text).unwrap_or(Value::String(text));
     let raw = value.clone();
     comparable(&mut value, session.base());

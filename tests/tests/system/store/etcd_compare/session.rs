@@ -23,11 +23,11 @@ use xebec_proto::grpc_health_v1::health_client::HealthClient;
 use xebec_proto::v3electionpb::election_client::ElectionClient;
 use xebec_proto::v3lockpb::lock_client::LockClient;
 
-/// Answers of the size of a large request must come through.
+/// Responses of the size of a large request must come through.
 const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 
 /// What takes longer is a difference; etcd itself gives up after seven seconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A row of a file's list of cases.
 pub struct Case {
@@ -72,14 +72,15 @@ impl Session {
             key: case.as_bytes().to_vec().into(),
             ..Default::default()
         };
-        let answer = session.kv().range(request).await?.into_inner();
-        session.base = answer.header.context("a header")?.revision;
+        let response = session.kv().range(request).await?.into_inner();
+        session.base = response.header.context("a header")?.revision;
         Ok(session)
     }
 
     /// Asks another member from now on, which may be starting.
     pub async fn turn_to(&mut self, port: u16) -> Result<()> {
-        let connected = eventually_async("it takes connections", ANSWER_LIMIT, || connect(port));
+        let connected =
+            eventually_async("it takes connections", RESPONSE_TIMEOUT, || connect(port));
         self.channel = connected.await?;
         self.port = port;
         Ok(())
@@ -145,14 +146,14 @@ impl Session {
         Ok(message)
     }
 
-    /// Adds an answer or the error to what is compared; an error is no failure of the case.
+    /// Adds a response or the error to what is compared; an error is no failure of the case.
     pub fn record<T: Serialize>(
         &mut self,
         what: &str,
-        answer: Result<Response<T>, Status>,
+        response: Result<Response<T>, Status>,
     ) -> Result<Option<T>> {
-        match answer {
-            Ok(answer) => self.message(what, answer.into_inner()).map(Some),
+        match response {
+            Ok(response) => self.message(what, response.into_inner()).map(Some),
             Err(status) => {
                 self.error(what, &status);
                 Ok(None)
@@ -169,26 +170,26 @@ impl Session {
     }
 
     pub async fn range(&mut self, request: pb::RangeRequest) -> Result<Option<pb::RangeResponse>> {
-        let answer = self.kv().range(request).await;
-        self.record("range", answer)
+        let response = self.kv().range(request).await;
+        self.record("range", response)
     }
 
     pub async fn put(&mut self, request: pb::PutRequest) -> Result<Option<pb::PutResponse>> {
-        let answer = self.kv().put(request).await;
-        self.record("put", answer)
+        let response = self.kv().put(request).await;
+        self.record("put", response)
     }
 
     pub async fn delete(
         &mut self,
         request: pb::DeleteRangeRequest,
     ) -> Result<Option<pb::DeleteRangeResponse>> {
-        let answer = self.kv().delete_range(request).await;
-        self.record("delete", answer)
+        let response = self.kv().delete_range(request).await;
+        self.record("delete", response)
     }
 
     pub async fn txn(&mut self, request: pb::TxnRequest) -> Result<Option<pb::TxnResponse>> {
-        let answer = self.kv().txn(request).await;
-        self.record("txn", answer)
+        let response = self.kv().txn(request).await;
+        self.record("txn", response)
     }
 
     /// Waits until a change of members is behind: etcd leaves one unanswered that meets an earlier one under way.
@@ -206,14 +207,14 @@ impl Session {
             revision: self.base + relative,
             physical,
         };
-        let answer = self.kv().compact(request).await;
-        self.record("compact", answer).map(drop)
+        let response = self.kv().compact(request).await;
+        self.record("compact", response).map(drop)
     }
 }
 
 async fn connect(port: u16) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?;
-    Ok(endpoint.timeout(ANSWER_LIMIT).connect().await?)
+    Ok(endpoint.timeout(RESPONSE_TIMEOUT).connect().await?)
 }
 
 /// Replaces what must differ between servers.

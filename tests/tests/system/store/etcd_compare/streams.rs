@@ -8,7 +8,7 @@ use xebec_proto::etcdserverpb::kv_client::KvClient;
 
 use super::cases::{get, watch_of};
 use super::session::Session;
-use super::watching::Watching;
+use super::watching::WatchStream;
 
 /// Calls on another connection, while which a call that need not wait would have been answered.
 const CALLS_MEANWHILE: usize = 50;
@@ -26,7 +26,7 @@ async fn check(port: u16) -> Result<()> {
     let (one, other) = (Session::at(port).await?, Session::at(port).await?);
     let mut watches = Vec::new();
     for _ in 0..2 {
-        let mut watch = Watching::open(&one, watch_of("a", "")).await?;
+        let mut watch = WatchStream::open(&one, watch_of("a", "")).await?;
         watch.response().await?;
         watches.push(watch);
     }

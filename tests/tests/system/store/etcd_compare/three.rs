@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use tests::{Program, StoreCluster, eventually_async};
 use xebec_proto::etcdserverpb as pb;
 
-use super::answers::Answers;
 use super::differences::{Differences, OF_THREE};
+use super::responses::ExpectedResponses;
 use super::session::{self, Case, Session};
-use super::{CASE_LIMIT, ENDED, FLAGS, cases, trace};
+use super::{CASE_TIMEOUT, ENDED, FLAGS, cases, trace};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The member that is made to lead.
 const LEADER: usize = 0;
 /// Cases after which the member that was asked is gone: removed, or an etcd that has panicked.
@@ -41,7 +41,7 @@ async fn status(cluster: &StoreCluster, at: usize) -> Result<pb::StatusResponse>
 
 /// Has the first member lead; the term it does so in.
 pub async fn lead(cluster: &StoreCluster) -> Result<u64> {
-    eventually_async("the first member leads", LIMIT, async || {
+    eventually_async("the first member leads", WAIT_TIMEOUT, async || {
         let own = status(cluster, LEADER).await?;
         let target_id = own.header.context("a header")?.member_id;
         if own.leader == target_id {
@@ -64,7 +64,7 @@ pub async fn healthy(session: &Session) -> Result<()> {
     let list = pb::MemberListRequest::default();
     let members = session.cluster().member_list(list).await?.into_inner();
     let known = members.members.first().context("a member")?;
-    eventually_async("members may be changed", LIMIT, async || {
+    eventually_async("members may be changed", WAIT_TIMEOUT, async || {
         let request = pb::MemberAddRequest {
             peer_ur_ls: known.peer_ur_ls.clone(),
             is_learner: false,
@@ -105,8 +105,9 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
         }
         let mut session = Session::open(cluster.port(1), case.name).await?;
         healthy(&session).await?;
-        let ended = tokio::time::timeout(CASE_LIMIT, (case.run)(&mut session, &mut cluster)).await;
-        let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("after {CASE_LIMIT:?}")));
+        let ended =
+            tokio::time::timeout(CASE_TIMEOUT, (case.run)(&mut session, &mut cluster)).await;
+        let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("after {CASE_TIMEOUT:?}")));
         let mut lines = session.into_lines();
         let failed = ended.is_err();
         lines.extend(ended.err().map(|error| format!("{ENDED}: {error:#}")));
@@ -120,11 +121,11 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
 }
 
 /// What to complain of when a case was gone through by both.
-fn judge(
+fn compare_case(
     case: &str,
     traces: [&[String]; 2],
     differences: &mut Differences,
-    answers: &mut Answers,
+    responses: &mut ExpectedResponses,
 ) -> Result<Vec<String>> {
     let [ours, theirs] = traces;
     let etcd = format!("{}{OF_THREE}", Program::Etcd35.name());
@@ -133,7 +134,7 @@ fn judge(
     let with_one = differences.take(case, Program::Etcd35.name());
     let with_three = differences.take(case, &etcd);
     if with_one || with_three {
-        findings.extend(answers.check(case, ours)?);
+        findings.extend(responses.check(case, ours)?);
     }
     match (ours == theirs, with_three) {
         (false, false) if !with_one => findings.push(format!(
@@ -149,10 +150,10 @@ fn judge(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_answer_as_those_of_etcd() -> Result<()> {
+async fn followers_respond_like_etcds() -> Result<()> {
     let only = std::env::var("XEBEC_COMPARE").unwrap_or_default();
     let mut differences = Differences::read()?;
-    let mut answers = Answers::of("followers")?;
+    let mut responses = ExpectedResponses::of("followers")?;
     let mut findings = Vec::new();
     let clusters = [
         StoreCluster::found_of(Program::Xebec, FLAGS)?,
@@ -166,24 +167,24 @@ async fn followers_answer_as_those_of_etcd() -> Result<()> {
         println!("{}", case.name);
         let traces = at_followers(case, &clusters, 1 + number % 2).await?;
         let traces = [&*traces[0], &*traces[1]];
-        let found = judge(case.name, traces, &mut differences, &mut answers)?;
+        let found = compare_case(case.name, traces, &mut differences, &mut responses)?;
         findings.extend(found);
     }
     if only.is_empty() {
-        findings.extend(answers.unknown());
+        findings.extend(responses.unknown());
     }
     ensure!(findings.is_empty(), "\n{}", findings.join("\n\n"));
     Ok(())
 }
 
 /// What to complain of when both went through the changes of members.
-fn judge_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<String>> {
+fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<String>> {
     let mut differences = Differences::read()?;
-    let mut answers = Answers::of("members")?;
+    let mut responses = ExpectedResponses::of("members")?;
     let mut findings = Vec::new();
     for (case, (ours, theirs)) in cases::MEMBERS.iter().zip(ours.iter().zip(theirs)) {
         let traces = [&**ours, &**theirs];
-        let found = judge(case.name, traces, &mut differences, &mut answers)?;
+        let found = compare_case(case.name, traces, &mut differences, &mut responses)?;
         findings.extend(found);
     }
     let gone_through = ours.len().min(theirs.len());
@@ -191,12 +192,12 @@ fn judge_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<Str
         findings.push(format!("only {gone_through} cases were gone through"));
     }
     findings.extend(differences.unknown(true));
-    findings.extend(answers.unknown());
+    findings.extend(responses.unknown());
     Ok(findings)
 }
 
 /// On a busy machine etcd now and then drops a change, or elects in the middle of one. So etcd gets several runs, and the
-/// store only one: its answers must agree with one whole run of etcd.
+/// store only one: its responses must agree with one whole run of etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn members_change_as_those_of_etcd() -> Result<()> {
     let ours = tokio::spawn(changes(Program::Xebec));
@@ -208,7 +209,7 @@ async fn members_change_as_those_of_etcd() -> Result<()> {
             None => changes(Program::Etcd35).await,
         };
         let findings = match theirs {
-            Ok(theirs) => judge_changes(&ours, &theirs)?,
+            Ok(theirs) => compare_changes(&ours, &theirs)?,
             Err(error) => vec![format!("etcd did not get through: {error:#}")],
         };
         if findings.is_empty() {

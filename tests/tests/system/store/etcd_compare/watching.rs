@@ -1,4 +1,4 @@
-//! A watch stream of a case: what it is told is recorded; batches are joined, since how they are cut is a matter of time.
+//! A watch stream of a case: what it receives is recorded; batches are joined, since how they are cut is a matter of time.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use xebec_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::session::Session;
 
-/// How long an answer may take on a busy machine.
-const LIMIT: Duration = Duration::from_secs(20);
+/// How long a response may take on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub struct Watching {
+pub struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
+impl WatchStream {
     /// Opens a stream with its first request: a server may not answer before it.
     pub async fn open(session: &Session, first: pb::WatchCreateRequest) -> Result<Self> {
         Self::open_with(session, first, |_| {}).await
@@ -80,7 +80,7 @@ impl Watching {
 
     /// The next response, unrecorded.
     pub async fn response(&mut self) -> Result<pb::WatchResponse> {
-        let next = tokio::time::timeout(LIMIT, self.responses.next()).await;
+        let next = tokio::time::timeout(WAIT_TIMEOUT, self.responses.next()).await;
         let next = next.context("no watch response")?;
         Ok(next.context("the watch stream ended")??)
     }
@@ -95,7 +95,7 @@ impl Watching {
                 }
             }
         };
-        tokio::time::timeout(LIMIT, end).await?
+        tokio::time::timeout(WAIT_TIMEOUT, end).await?
     }
 
     /// Records the next response.

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use tests::{Etcdctl, Process, binary, eventually, free_port, run};
 
-use super::{PATIENCE, file, unpacked};
+use super::{WAIT_TIMEOUT, file, unpacked};
 
 #[test]
 fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
@@ -39,7 +39,7 @@ fn has_all_keys(data: &Path) -> Result<()> {
     ]);
     let _store = Process::start(&mut command, &data.with_extension("log"))?;
     let etcdctl = Etcdctl::at_each(&url)?.swap_remove(0);
-    let found = eventually("the store serves", PATIENCE, || {
+    let found = eventually("the store serves", WAIT_TIMEOUT, || {
         run(etcdctl.command("get --prefix -w json").arg(""), "")?.ok()
     })?;
     let found: Value = serde_json::from_str(&found)?;

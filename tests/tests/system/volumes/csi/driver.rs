@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Process, contains, eventually, run};
 
 /// What a busy machine may take for one step.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 pub const NAME: &str = "disks.example";
 /// In the journal: the end of a plugin that hung.
 const KILLED: &str = "killed while it hung";
@@ -42,8 +42,8 @@ impl Driver {
             "---",
             include_str!("classes.yaml")
         );
-        // The classes of snapshots need their definition first.
-        eventually("the driver's objects are taken", PATIENCE, || {
+        // The classes of snapshots need their CRD first.
+        eventually("the driver's objects are taken", WAIT_TIMEOUT, || {
             kubectl.run_with("apply -f -", definitions).map(drop)
         })?;
         let data = tempfile::Builder::new().prefix("xebec-csi-").tempdir()?;
@@ -65,7 +65,7 @@ impl Driver {
         }
         driver.tend()?;
         for (node, _) in nodes {
-            eventually("the node knows the driver", PATIENCE, || {
+            eventually("the node knows the driver", WAIT_TIMEOUT, || {
                 let drivers = "jsonpath={.spec.drivers[*].name}";
                 contains(
                     &kubectl.run(&format!("get csinode {node} -o {drivers}"))?,
@@ -76,7 +76,7 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Starts plugins that have crashed, and those that hang anew, as whoever watches over them would.
+    /// Starts plugins that have crashed, and restarts those that hang, as whoever watches over them would.
     pub fn tend(&mut self) -> Result<()> {
         let journal = self.journal();
         let hangs = journal.matches("told to hang").count() > journal.matches(KILLED).count();
@@ -112,7 +112,7 @@ impl Driver {
         what: &str,
         mut condition: impl FnMut() -> Result<()>,
     ) -> Result<()> {
-        let waited = eventually(what, PATIENCE, || {
+        let waited = eventually(what, WAIT_TIMEOUT, || {
             self.tend()?;
             condition()
         });

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, eventually};
 
-use super::driver::{Driver, PATIENCE};
+use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, grow, pod, run_pods, say};
 
 const WORDS: [&str; 6] = [
@@ -29,8 +29,8 @@ const CALLS: [&str; 8] = [
 ];
 
 /// The calls that let it grow meanwhile. The agent waits long before it asks again, so not every word gets its turn.
-const GROWTH: [&str; 2] = ["ControllerExpandVolume", "NodeExpandVolume"];
-const WORDS_OF_GROWTH: [&str; 2] = ["fail-late", "crash"];
+const EXPANSION_CALLS: [&str; 2] = ["ControllerExpandVolume", "NodeExpandVolume"];
+const EXPANSION_FAULTS: [&str; 2] = ["fail-late", "crash"];
 
 #[test]
 fn a_volume_outlives_a_failure_of_every_call() -> Result<()> {
@@ -38,8 +38,8 @@ fn a_volume_outlives_a_failure_of_every_call() -> Result<()> {
     let kubectl = cluster.kubectl()?;
     let mut driver = Driver::start(&kubectl, &[("node-1", cluster.data_dir())])?;
     for word in WORDS {
-        let grows = WORDS_OF_GROWTH.contains(&word);
-        let growth = GROWTH.iter().filter(|_| grows);
+        let grows = EXPANSION_FAULTS.contains(&word);
+        let growth = EXPANSION_CALLS.iter().filter(|_| grows);
         for call in CALLS.iter().chain(growth) {
             driver.fault(call, word)?;
         }
@@ -65,7 +65,7 @@ fn live(kubectl: &Kubectl, driver: &mut Driver, grows: bool) -> Result<()> {
     ensure!(kept == "kept", "{kept}");
     kubectl.run("delete pod second --wait=false")?;
     kubectl.run("delete pvc data --wait=false")?;
-    eventually("nothing is left", PATIENCE, || {
+    eventually("nothing is left", WAIT_TIMEOUT, || {
         driver.tend()?;
         driver.is_clean(kubectl)
     })
@@ -100,5 +100,7 @@ fn a_killed_agent_finds_its_volumes_again() -> Result<()> {
 
     kubectl.run("delete pods --all --timeout=60s")?;
     kubectl.run("delete pvc data --timeout=60s")?;
-    eventually("nothing is left", PATIENCE, || driver.is_clean(&kubectl))
+    eventually("nothing is left", WAIT_TIMEOUT, || {
+        driver.is_clean(&kubectl)
+    })
 }

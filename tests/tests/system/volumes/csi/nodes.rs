@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, contains, eventually, ready_nodes, token};
 
-use super::driver::{Driver, PATIENCE};
+use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, pod, run_pods, say};
 
 #[test]
@@ -30,7 +30,7 @@ fn a_volume_follows_its_pod_from_node_to_node() -> Result<()> {
     run_pods(&kubectl, &mut driver, &["first"])?;
     say(&kubectl, "first", "echo kept > /data/file")?;
     kubectl.run_with("apply -f -", &pod("second", "data", "two"))?;
-    eventually("the second pod is told why it waits", PATIENCE, || {
+    eventually("the second pod is told why it waits", WAIT_TIMEOUT, || {
         let events = kubectl.run("get events --field-selector involvedObject.name=second")?;
         contains(&events, "Volume is already used by pod(s) first")
     })?;
@@ -40,7 +40,7 @@ fn a_volume_follows_its_pod_from_node_to_node() -> Result<()> {
 
     // The node dies with the volume; an administrator says so.
     worker.kill()?;
-    eventually("the node is missed", PATIENCE, || {
+    eventually("the node is missed", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get node two --no-headers")?, "NotReady")
     })?;
     kubectl.run("taint node two node.kubernetes.io/out-of-service=nodeshutdown:NoExecute")?;
@@ -54,5 +54,7 @@ fn a_volume_follows_its_pod_from_node_to_node() -> Result<()> {
     ready_nodes(&kubectl, 2)?;
     kubectl.run("delete pod third --timeout=60s")?;
     kubectl.run("delete pvc data --timeout=60s")?;
-    eventually("nothing is left", PATIENCE, || driver.is_clean(&kubectl))
+    eventually("nothing is left", WAIT_TIMEOUT, || {
+        driver.is_clean(&kubectl)
+    })
 }

@@ -1,4 +1,4 @@
-# The definitions of snapshots (snapshot.storage.k8s.io/v1) as external-snapshotter brings them, without descriptions and old versions.
+# The CRDs of snapshots (snapshot.storage.k8s.io/v1) as external-snapshotter brings them, without descriptions and old versions.
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

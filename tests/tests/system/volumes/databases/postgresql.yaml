@@ -1,4 +1,4 @@
-# Three PostgreSQL servers as charts install them, each with a volume of its own. The programs lie on the node.
+# Three PostgreSQL servers as charts install them, each with a volume of its own. The programs are on the node.
 apiVersion: v1
 kind: Service
 metadata: {name: db}

@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// How long any answer may take.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// How long any response may take.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A user who may do nothing but what everybody may.
 pub const NOBODY: [(&str, &str); 2] = [
@@ -33,9 +33,9 @@ pub struct Client {
     pub port: u16,
 }
 
-/// An answer that was read.
+/// A response that was read.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Reply {
     pub status: StatusCode,
     pub body: Bytes,
 }
@@ -112,45 +112,45 @@ impl Client {
             .body(Full::new(body))?)
     }
 
-    /// Asks over a connection of its own and reads the answer.
+    /// Asks over a connection of its own and reads the response.
     pub async fn call(
         &self,
         method: Method,
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
-    ) -> Result<Answer> {
+    ) -> Result<Reply> {
         let request = Self::request(method, path, headers, body)?;
         let mut sender = self.http1().await?;
-        let answer = tokio::time::timeout(PATIENCE, sender.send_request(request));
-        read(answer.await.context("no answer")??).await
+        let response = tokio::time::timeout(WAIT_TIMEOUT, sender.send_request(request));
+        read(response.await.context("no answer")??).await
     }
 
-    /// Asks and reads nothing but the head; the answer is open as long as what is returned.
+    /// Asks and reads nothing but the head; the response is open as long as what is returned.
     pub async fn unread(&self, path: &str, headers: &[(&str, &str)]) -> Result<Unread> {
         let request = Self::request(Method::GET, path, headers, Bytes::new())?;
         let mut sender = self.http1().await?;
-        let answer = tokio::time::timeout(PATIENCE, sender.send_request(request));
-        let answer = answer.await.context("no answer")??;
+        let response = tokio::time::timeout(WAIT_TIMEOUT, sender.send_request(request));
+        let response = response.await.context("no answer")??;
         Ok(Unread {
-            status: answer.status(),
-            _answer: answer,
+            status: response.status(),
+            _answer: response,
             _sender: sender,
         })
     }
 }
 
-/// An answer that waits for its reader.
+/// A response that waits for its reader.
 pub struct Unread {
     pub status: StatusCode,
     _answer: Response<Incoming>,
     _sender: http1::SendRequest<Full<Bytes>>,
 }
 
-pub async fn read(answer: Response<Incoming>) -> Result<Answer> {
-    let status = answer.status();
-    let body = tokio::time::timeout(PATIENCE, answer.into_body().collect());
-    Ok(Answer {
+pub async fn read(response: Response<Incoming>) -> Result<Reply> {
+    let status = response.status();
+    let body = tokio::time::timeout(WAIT_TIMEOUT, response.into_body().collect());
+    Ok(Reply {
         status,
         body: body.await.context("the answer does not end")??.to_bytes(),
     })

@@ -1,4 +1,4 @@
-//! The kinds: one row each, with what it sends and which answer is right.
+//! The kinds: one row each, with what it sends and which response is right.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,19 +13,19 @@ use serde_json::json;
 use tests::eventually_async;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::client::{Answer, Client, NOBODY, read};
+use super::client::{Client, NOBODY, Reply, read};
 
-type Asking<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
+type Request<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
 
 /// One way in which a small request could become large work.
 pub struct Kind {
     pub name: &'static str,
     /// What the server may take for it at the peak, all its requests together.
     pub megabytes: u64,
-    pub ask: fn(&Client) -> Asking<'_>,
+    pub ask: fn(&Client) -> Request<'_>,
 }
 
-const fn kind(name: &'static str, megabytes: u64, ask: fn(&Client) -> Asking<'_>) -> Kind {
+const fn kind(name: &'static str, megabytes: u64, ask: fn(&Client) -> Request<'_>) -> Kind {
     Kind {
         name,
         megabytes,
@@ -106,9 +106,9 @@ const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 /// Objects of a megabyte, and small ones.
 const LARGE: &str = "/api/v1/namespaces/large/configmaps";
 const SMALL: &str = "/api/v1/namespaces/small/configmaps";
-/// How long answers are left unread.
+/// How long responses are left unread.
 const UNREAD: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// 100 MB in 100 objects, and 5,000 small ones.
 pub async fn prepare(client: &Client) -> Result<()> {
@@ -126,8 +126,8 @@ pub async fn prepare(client: &Client) -> Result<()> {
             async move {
                 let map = json!({"metadata": {"name": format!("m{n}")}, "data": {"k": text}});
                 let request = client.request2(Method::POST, path, map.to_string().into())?;
-                let answer = read(sender.send_request(request).await?).await?;
-                expect(&answer, answer.status == 201)
+                let response = read(sender.send_request(request).await?).await?;
+                expect(&response, response.status == 201)
             }
         })
         .buffer_unordered(8)
@@ -135,21 +135,21 @@ pub async fn prepare(client: &Client) -> Result<()> {
         .await
 }
 
-fn expect(answer: &Answer, is_right: bool) -> Result<()> {
-    let text = &answer.body[..answer.body.len().min(300)];
+fn expect(response: &Reply, is_right: bool) -> Result<()> {
+    let text = &response.body[..response.body.len().min(300)];
     let text = String::from_utf8_lossy(text);
-    ensure!(is_right, "it was answered {}: {text}", answer.status);
+    ensure!(is_right, "it was answered {}: {text}", response.status);
     Ok(())
 }
 
 async fn made(client: &Client, path: &str, body: String) -> Result<()> {
-    let answer = client.call(Method::POST, path, &[], body).await?;
-    expect(&answer, answer.status == 201)
+    let response = client.call(Method::POST, path, &[], body).await?;
+    expect(&response, response.status == 201)
 }
 
 async fn refused(client: &Client, path: &str, body: String, status: u16) -> Result<()> {
-    let answer = client.call(Method::POST, path, &[], body).await?;
-    expect(&answer, answer.status == status)
+    let response = client.call(Method::POST, path, &[], body).await?;
+    expect(&response, response.status == status)
 }
 
 async fn review(client: &Client, fields: String) -> Result<()> {
@@ -157,8 +157,8 @@ async fn review(client: &Client, fields: String) -> Result<()> {
         r#"{{"apiVersion":"authorization.k8s.io/v1","kind":"SelfSubjectAccessReview",
             "spec":{{"resourceAttributes":{{"verb":"get","resource":"pods"}},{fields}}}}}"#
     );
-    let answer = client.call(Method::POST, REVIEWS, &NOBODY, body).await?;
-    expect(&answer, answer.status == 201)
+    let response = client.call(Method::POST, REVIEWS, &NOBODY, body).await?;
+    expect(&response, response.status == 201)
 }
 
 async fn long_key(client: &Client) -> Result<()> {
@@ -180,8 +180,8 @@ async fn copies(client: &Client) -> Result<()> {
     let patch = json!((0..2000).map(copy).collect::<Vec<_>>()).to_string();
     let headers = [("content-type", "application/json-patch+json")];
     let path = format!("{MAPS}/copied");
-    let answer = client.call(Method::PATCH, &path, &headers, patch).await?;
-    expect(&answer, answer.status == 422)
+    let response = client.call(Method::PATCH, &path, &headers, patch).await?;
+    expect(&response, response.status == 422)
 }
 
 async fn owners(client: &Client) -> Result<()> {
@@ -193,9 +193,9 @@ async fn owners(client: &Client) -> Result<()> {
 
 async fn defaults(client: &Client) -> Result<()> {
     let account = "/api/v1/namespaces/defaults/serviceaccounts/default";
-    eventually_async("the namespace has its account", PATIENCE, || async {
-        let answer = client.call(Method::GET, account, &[], "").await?;
-        expect(&answer, answer.status == 200)
+    eventually_async("the namespace has its account", WAIT_TIMEOUT, || async {
+        let response = client.call(Method::GET, account, &[], "").await?;
+        expect(&response, response.status == 200)
     })
     .await?;
     let resources: serde_json::Map<_, _> = (0..8000)
@@ -209,10 +209,10 @@ async fn defaults(client: &Client) -> Result<()> {
         .collect();
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": containers}});
     let path = "/api/v1/namespaces/defaults/pods";
-    let answer = client
+    let response = client
         .call(Method::POST, path, &[], pod.to_string())
         .await?;
-    expect(&answer, answer.status.is_client_error())
+    expect(&response, response.status.is_client_error())
 }
 
 async fn labels(client: &Client) -> Result<()> {
@@ -234,8 +234,8 @@ async fn deletions(client: &Client) -> Result<()> {
     let patch = json!({"secrets": gone}).to_string();
     let headers = [("content-type", "application/strategic-merge-patch+json")];
     let path = format!("{accounts}/long");
-    let answer = client.call(Method::PATCH, &path, &headers, patch).await?;
-    expect(&answer, answer.status == 200)
+    let response = client.call(Method::PATCH, &path, &headers, patch).await?;
+    expect(&response, response.status == 200)
 }
 
 async fn quantity(client: &Client) -> Result<()> {
@@ -243,19 +243,22 @@ async fn quantity(client: &Client) -> Result<()> {
     let pod = json!({"metadata": {"name": "huge"}, "spec": {
         "containers": [{"name": "c", "image": "i", "resources": resources}]}});
     let path = "/api/v1/namespaces/default/pods";
-    let answer = client
+    let response = client
         .call(Method::POST, path, &[], pod.to_string())
         .await?;
-    expect(&answer, !answer.status.is_server_error())
+    expect(&response, !response.status.is_server_error())
 }
 
 async fn selectors(client: &Client, terms: usize, right: u16) -> Result<()> {
     let terms: Vec<String> = (0..terms).map(|n| format!("!k{n}")).collect();
     let path = format!("{SMALL}?labelSelector={}", terms.join(","));
     let lists = (0..30).map(|_| client.call(Method::GET, &path, &[], ""));
-    for answer in try_join_all(lists).await? {
-        // Who asks for so much may be told to come back.
-        expect(&answer, answer.status == right || answer.status == 429)?;
+    for response in try_join_all(lists).await? {
+        // A client that asks for so much may be throttled.
+        expect(
+            &response,
+            response.status == right || response.status == 429,
+        )?;
     }
     Ok(())
 }
@@ -276,12 +279,12 @@ async fn streams(client: &Client) -> Result<()> {
         let mut sender = sender.clone();
         async move {
             let request = client.request2(Method::GET, LARGE, Bytes::new())?;
-            let answer = tokio::time::timeout(UNREAD, sender.send_request(request)).await??;
-            Ok::<_, anyhow::Error>(answer)
+            let response = tokio::time::timeout(UNREAD, sender.send_request(request)).await??;
+            Ok::<_, anyhow::Error>(response)
         }
     });
     let begun = join_all(answers).await;
-    let begun = begun.iter().filter(|answer| answer.is_ok()).count();
+    let begun = begun.iter().filter(|response| response.is_ok()).count();
     ensure!((1..=100).contains(&begun), "{begun} streams at once");
     Ok(())
 }
@@ -301,8 +304,8 @@ async fn pipeline(client: &Client) -> Result<()> {
 async fn idle(client: &Client) -> Result<()> {
     let connections = futures::stream::iter(0..1000).map(|_| client.connect("http/1.1"));
     let idle: Vec<_> = connections.buffer_unordered(8).try_collect().await?;
-    let answer = client.call(Method::GET, "/readyz", &[], "").await?;
-    expect(&answer, answer.status == 200)?;
+    let response = client.call(Method::GET, "/readyz", &[], "").await?;
+    expect(&response, response.status == 200)?;
     drop(idle);
     Ok(())
 }
@@ -329,11 +332,11 @@ async fn too_large(client: &Client, announced: bool) -> Result<()> {
             }
         }
     }
-    let mut answer = vec![0; 2048];
-    let read = tokio::time::timeout(PATIENCE, stream.read(&mut answer));
+    let mut response = vec![0; 2048];
+    let read = tokio::time::timeout(WAIT_TIMEOUT, stream.read(&mut response));
     let read = read.await.context("no answer")??;
-    let answer = String::from_utf8_lossy(&answer[..read]).into_owned();
-    ensure!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
+    let response = String::from_utf8_lossy(&response[..read]).into_owned();
+    ensure!(response.starts_with("HTTP/1.1 413 "), "{response}");
     Ok(())
 }
 
@@ -341,9 +344,9 @@ async fn too_large2(client: &Client) -> Result<()> {
     let mut sender = client.http2().await?;
     let body = Bytes::from("x".repeat(20 << 20));
     let request = client.request2(Method::POST, MAPS, body)?;
-    let answer = read(sender.send_request(request).await?).await?;
-    expect(&answer, answer.status == 413)?;
+    let response = read(sender.send_request(request).await?).await?;
+    expect(&response, response.status == 413)?;
     let request = client.request2(Method::GET, "/readyz", Bytes::new())?;
-    let answer = read(sender.send_request(request).await?).await?;
-    expect(&answer, answer.status == 200)
+    let response = read(sender.send_request(request).await?).await?;
+    expect(&response, response.status == 200)
 }

@@ -4,12 +4,12 @@ use anyhow::{Context, Result, ensure};
 use etcd_client::{Client, GetOptions, Txn, TxnOp};
 use tests::{Program, StoreProcess};
 
-use super::judge::Memory;
+use super::measure::Memory;
 
 /// 42 MB, read 110 times by one transaction.
 const VALUES: usize = 42;
 const READS: usize = 110;
-/// What the store may take for its answer.
+/// What the store may take for its response.
 const MEGABYTES: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,8 +26,8 @@ async fn a_small_transaction_cannot_read_without_end() -> Result<()> {
     let all = || TxnOp::get("v", Some(GetOptions::new().with_prefix()));
     let mut operations = vec![TxnOp::put("w", "1", None)];
     operations.extend((0..READS).map(|_| all()));
-    let answer = client.txn(Txn::new().and_then(operations)).await;
-    ensure!(answer.is_err(), "4.6 GB were answered");
+    let response = client.txn(Txn::new().and_then(operations)).await;
+    ensure!(response.is_err(), "4.6 GB were answered");
     let added = memory.added()?;
     ensure!(added <= MEGABYTES, "it took {added} MB");
     client.put("x", "after", None).await?;

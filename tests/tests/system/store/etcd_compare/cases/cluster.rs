@@ -11,11 +11,11 @@ crate::cases!("cluster":
 
 async fn list(s: &mut Session) -> Result<()> {
     for linearizable in [false, true] {
-        let answer = s
+        let response = s
             .cluster()
             .member_list(pb::MemberListRequest { linearizable })
             .await;
-        s.record("list", answer)?;
+        s.record("list", response)?;
     }
     Ok(())
 }
@@ -37,8 +37,8 @@ async fn bad_urls(s: &mut Session) -> Result<()> {
         &["ftp://127.0.0.1:1"],
         &["http://127.0.0.1:1/path"],
     ] {
-        let answer = s.cluster().member_add(add(urls, true)).await;
-        s.record("add", answer)?;
+        let response = s.cluster().member_add(add(urls, true)).await;
+        s.record("add", response)?;
         s.settle().await?;
     }
     Ok(())
@@ -46,38 +46,38 @@ async fn bad_urls(s: &mut Session) -> Result<()> {
 
 async fn unknown_members(s: &mut Session) -> Result<()> {
     let id = 12_345;
-    let answer = s
+    let response = s
         .cluster()
         .member_remove(pb::MemberRemoveRequest { id })
         .await;
-    s.record("remove", answer)?;
+    s.record("remove", response)?;
     s.settle().await?;
     let peer_ur_ls = vec!["http://127.0.0.1:1".to_owned()];
-    let answer = s
+    let response = s
         .cluster()
         .member_update(pb::MemberUpdateRequest { id, peer_ur_ls })
         .await;
-    s.record("update", answer)?;
+    s.record("update", response)?;
     s.settle().await?;
     Ok(())
 }
 
 async fn own(s: &mut Session) -> Result<pb::Member> {
-    let answer = s
+    let response = s
         .cluster()
         .member_list(pb::MemberListRequest::default())
         .await?
         .into_inner();
-    Ok(answer.members.into_iter().next().unwrap_or_default())
+    Ok(response.members.into_iter().next().unwrap_or_default())
 }
 
 async fn promote_a_voter(s: &mut Session) -> Result<()> {
     let id = own(s).await?.id;
-    let answer = s
+    let response = s
         .cluster()
         .member_promote(pb::MemberPromoteRequest { id })
         .await;
-    s.record("promote", answer)?;
+    s.record("promote", response)?;
     s.settle().await?;
     Ok(())
 }
@@ -88,19 +88,19 @@ async fn own_url(s: &mut Session) -> Result<()> {
         peer_ur_ls: member.peer_ur_ls,
         is_learner: true,
     };
-    let answer = s.cluster().member_add(request).await;
-    s.record("add", answer)?;
+    let response = s.cluster().member_add(request).await;
+    s.record("add", response)?;
     s.settle().await?;
     Ok(())
 }
 
 async fn remove_the_only_member(s: &mut Session) -> Result<()> {
     let id = own(s).await?.id;
-    let answer = s
+    let response = s
         .cluster()
         .member_remove(pb::MemberRemoveRequest { id })
         .await;
-    s.record("remove", answer)?;
+    s.record("remove", response)?;
     s.settle().await?;
     Ok(())
 }
@@ -111,37 +111,39 @@ async fn update_itself(s: &mut Session) -> Result<()> {
         id: member.id,
         peer_ur_ls: member.peer_ur_ls,
     };
-    let answer = s.cluster().member_update(request).await;
-    s.record("update", answer)?;
+    let response = s.cluster().member_update(request).await;
+    s.record("update", response)?;
     s.settle().await?;
     Ok(())
 }
 
 async fn learners_come_and_go(s: &mut Session) -> Result<()> {
-    let answer = s
+    let response = s
         .cluster()
         .member_add(add(&["http://127.0.0.1:1"], true))
         .await;
-    let added = s.record("add", answer)?.and_then(|answer| answer.member);
+    let added = s
+        .record("add", response)?
+        .and_then(|response| response.member);
     s.settle().await?;
     let Some(added) = added else { return Ok(()) };
-    let answer = s
+    let response = s
         .cluster()
         .member_list(pb::MemberListRequest { linearizable: true })
         .await;
-    s.record("list", answer)?;
-    let answer = s
+    s.record("list", response)?;
+    let response = s
         .cluster()
         .member_promote(pb::MemberPromoteRequest { id: added.id })
         .await;
-    s.record("promote", answer)?;
+    s.record("promote", response)?;
     s.settle().await?;
     for _ in 0..2 {
-        let answer = s
+        let response = s
             .cluster()
             .member_remove(pb::MemberRemoveRequest { id: added.id })
             .await;
-        s.record("remove", answer)?;
+        s.record("remove", response)?;
         s.settle().await?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use xebec_proto::etcdserverpb as pb;
 
 use super::{delete, get, put, watch_of};
 use crate::store::etcd_compare::session::Session;
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("compaction":
     reads_around_the_floor, bounds, physical, keys_survive, watch_below_the_floor, watch_at_the_floor, tombstone_at_the_floor,
@@ -47,16 +47,16 @@ async fn bounds(s: &mut Session) -> Result<()> {
     s.compact(2, false).await?;
     s.compact(2, false).await?;
     s.compact(1, false).await?;
-    let answer = s
+    let response = s
         .kv()
         .compact(pb::CompactionRequest {
             revision: -1,
             physical: false,
         })
         .await;
-    s.record("compact", answer)?;
-    let answer = s.kv().compact(pb::CompactionRequest::default()).await;
-    s.record("compact", answer).map(drop)
+    s.record("compact", response)?;
+    let response = s.kv().compact(pb::CompactionRequest::default()).await;
+    s.record("compact", response).map(drop)
 }
 
 async fn physical(s: &mut Session) -> Result<()> {
@@ -82,7 +82,7 @@ async fn watch_below_the_floor(s: &mut Session) -> Result<()> {
     history(s).await?;
     s.compact(3, true).await?;
     let start_revision = s.base() + 1;
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             start_revision,
@@ -104,7 +104,7 @@ async fn watch_at_the_floor(s: &mut Session) -> Result<()> {
     s.compact(2, true).await?;
     for after in [2, 3] {
         let start_revision = s.base() + after;
-        let mut watch = Watching::open(
+        let mut watch = WatchStream::open(
             s,
             pb::WatchCreateRequest {
                 start_revision,
@@ -122,7 +122,7 @@ async fn tombstone_at_the_floor(s: &mut Session) -> Result<()> {
     history(s).await?;
     s.compact(4, true).await?;
     let start_revision = s.base() + 4;
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             start_revision,
@@ -155,16 +155,16 @@ async fn hash_below_the_floor(s: &mut Session) -> Result<()> {
     s.compact(3, true).await?;
     for after in [2, 3, 4] {
         let revision = s.base() + after;
-        let answer = s
+        let response = s
             .maintenance()
             .hash_kv(pb::HashKvRequest { revision })
             .await;
-        let answer = answer.map(|answer| {
-            let mut answer = answer.into_inner();
-            (answer.hash, answer.hash_revision) = (0, 0);
-            tonic::Response::new(answer)
+        let response = response.map(|response| {
+            let mut response = response.into_inner();
+            (response.hash, response.hash_revision) = (0, 0);
+            tonic::Response::new(response)
         });
-        s.record("hash", answer)?;
+        s.record("hash", response)?;
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ async fn previous_is_compacted(s: &mut Session) -> Result<()> {
         prev_kv: true,
         ..watch_of("co", "")
     };
-    let mut watch = Watching::open(s, request).await?;
+    let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.events(s, 4).await
 }
@@ -188,7 +188,7 @@ async fn compacts_to_the_newest(s: &mut Session) -> Result<()> {
     s.compact(5, true).await?;
     s.compact(5, false).await?;
     s.compact(6, false).await?;
-    let mut watch = Watching::open(s, watch_of("co", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("co", "")).await?;
     watch.next(s).await?;
     s.put(put("co", "6")).await?;
     watch.events(s, 1).await

@@ -17,13 +17,13 @@ pub async fn post(s: &mut Session, path: &str, body: Value) -> Result<Value> {
 }
 
 async fn version(s: &mut Session) -> Result<()> {
-    let answer = send(s.port, "GET", "/version", "").await?;
-    s.note(answer.status.clone());
-    let answer: Value = serde_json::from_str(&answer.body().await?)?;
+    let response = send(s.port, "GET", "/version", "").await?;
+    s.note(response.status.clone());
+    let response: Value = serde_json::from_str(&response.body().await?)?;
     s.note(format!(
         "{} {}",
-        answer["etcdserver"].is_string(),
-        answer["etcdcluster"].is_string()
+        response["etcdserver"].is_string(),
+        response["etcdcluster"].is_string()
     ));
     Ok(())
 }
@@ -90,9 +90,9 @@ async fn metrics(s: &mut Session) -> Result<()> {
         "process_cpu_seconds_total ",
         "process_start_time_seconds ",
     ];
-    let answer = send(s.port, "GET", "/metrics", "").await?;
-    s.note(answer.status.clone());
-    let text = answer.body().await?;
+    let response = send(s.port, "GET", "/metrics", "").await?;
+    s.note(response.status.clone());
+    let text = response.body().await?;
     for name in NAMES {
         s.note(format!(
             "{name}: {}",
@@ -150,14 +150,14 @@ async fn enums(s: &mut Session) -> Result<()> {
         )
         .await?;
     }
-    let answer = send(
+    let response = send(
         s.port,
         "POST",
         "/v3/kv/range",
         r#"{"key": "Z3cv", "sort_order": "SIDEWAYS"}"#,
     )
     .await?;
-    s.note(answer.status);
+    s.note(response.status);
     Ok(())
 }
 
@@ -175,14 +175,14 @@ async fn bad_json(s: &mut Session) -> Result<()> {
         r#"{"key": "%%%"}"#,
         r#"{"key": "YQ==", "limit": "x"}"#,
     ] {
-        let answer = send(s.port, "POST", "/v3/kv/range", body).await?;
-        let status = answer.status.clone();
-        let answer: Value = serde_json::from_str(&answer.body().await?)?;
+        let response = send(s.port, "POST", "/v3/kv/range", body).await?;
+        let status = response.status.clone();
+        let response: Value = serde_json::from_str(&response.body().await?)?;
         // The words are those of Go's JSON decoder.
         s.note(format!(
             "{body}: {status} code {}, error is message {}",
-            answer["code"],
-            answer["error"] == answer["message"]
+            response["code"],
+            response["error"] == response["message"]
         ));
     }
     Ok(())
@@ -319,13 +319,13 @@ pub async fn stream(
     count: usize,
     writes: &[(&str, Value)],
 ) -> Result<()> {
-    let mut answer = send(s.port, "POST", path, body).await?;
-    s.note(answer.status.clone());
+    let mut response = send(s.port, "POST", path, body).await?;
+    s.note(response.status.clone());
     let mut text = String::new();
     let mut seen = 0;
     let mut writes = writes.iter();
     while seen < count {
-        text += &answer.chunk().await?.context("the stream ended")?;
+        text += &response.chunk().await?.context("the stream ended")?;
         while let Some((line, rest)) = text.split_once('\n') {
             let mut value: Value = serde_json::from_str(line)?;
             comparable(&mut value, s.base());
@@ -357,13 +357,13 @@ async fn watch_progress(s: &mut Session) -> Result<()> {
 }
 
 async fn members(s: &mut Session) -> Result<()> {
-    let answer = send(s.port, "POST", "/v3/cluster/member/list", "{}").await?;
-    s.note(answer.status.clone());
-    let answer: Value = serde_json::from_str(&answer.body().await?)?;
-    let member = &answer["members"][0];
+    let response = send(s.port, "POST", "/v3/cluster/member/list", "{}").await?;
+    s.note(response.status.clone());
+    let response: Value = serde_json::from_str(&response.body().await?)?;
+    let member = &response["members"][0];
     s.note(format!(
         "{} {} {} {} {}",
-        answer["header"]["cluster_id"].is_string(),
+        response["header"]["cluster_id"].is_string(),
         member["ID"].is_string(),
         member["name"].is_string(),
         member["peerURLs"].is_array(),
@@ -404,13 +404,13 @@ async fn maintenance(s: &mut Session) -> Result<()> {
     )
     .await?;
     for path in ["/v3/maintenance/status", "/v3/maintenance/hash"] {
-        let answer = send(s.port, "POST", path, "{}").await?;
-        s.note(answer.status.clone());
-        let answer: Value = serde_json::from_str(&answer.body().await?)?;
+        let response = send(s.port, "POST", path, "{}").await?;
+        s.note(response.status.clone());
+        let response: Value = serde_json::from_str(&response.body().await?)?;
         s.note(format!(
             "{} {}",
-            answer["header"]["revision"].is_string(),
-            answer["version"].is_string()
+            response["header"]["revision"].is_string(),
+            response["version"].is_string()
         ));
     }
     Ok(())
@@ -451,9 +451,9 @@ async fn errors(s: &mut Session) -> Result<()> {
 }
 
 async fn snapshot(s: &mut Session) -> Result<()> {
-    let mut answer = send(s.port, "POST", "/v3/maintenance/snapshot", "{}").await?;
-    s.note(answer.status.clone());
-    let first = answer.chunk().await?.context("a part")?;
+    let mut response = send(s.port, "POST", "/v3/maintenance/snapshot", "{}").await?;
+    s.note(response.status.clone());
+    let first = response.chunk().await?.context("a part")?;
     s.note(format!(
         "{}",
         first.starts_with(r#"{"result":{"remaining_bytes":"#)

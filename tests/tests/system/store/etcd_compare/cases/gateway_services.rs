@@ -21,14 +21,14 @@ async fn promote(s: &mut Session) -> Result<()> {
 }
 
 async fn hash_kv(s: &mut Session) -> Result<()> {
-    let answer = send(s.port, "POST", "/v3/maintenance/hashkv", "{}").await?;
-    s.note(answer.status.clone());
-    let answer: Value = serde_json::from_str(&answer.body().await?)?;
+    let response = send(s.port, "POST", "/v3/maintenance/hashkv", "{}").await?;
+    s.note(response.status.clone());
+    let response: Value = serde_json::from_str(&response.body().await?)?;
     s.note(format!(
         "{} {} {}",
-        answer["header"]["revision"].is_string(),
-        answer["hash"].is_u64(),
-        answer["compact_revision"]
+        response["header"]["revision"].is_string(),
+        response["hash"].is_u64(),
+        response["compact_revision"]
     ));
     let future = json!({"revision": "999999999"});
     post(s, "/v3/maintenance/hashkv", future).await.map(drop)
@@ -90,7 +90,7 @@ async fn election(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// An observer is told who leads, and of what that proclaims.
+/// An observer is notified of the leader and its proclamations.
 async fn observe(s: &mut Session) -> Result<()> {
     post(s, "/v3/lease/grant", json!({"TTL": "500", "ID": "78501"})).await?;
     let leader = campaign(s, "Z29i", "78501", "YQ==").await?;
@@ -113,8 +113,8 @@ async fn lock_waits(s: &mut Session) -> Result<()> {
     let held = exchange(s, "POST", "/v3/lock/lock", &lock("78601")).await?;
     let (port, second) = (s.port, lock("78602"));
     let second = tokio::spawn(async move {
-        let answer = send(port, "POST", "/v3/lock/lock", &second).await?;
-        anyhow::Ok((answer.status.clone(), answer.body().await?))
+        let response = send(port, "POST", "/v3/lock/lock", &second).await?;
+        anyhow::Ok((response.status.clone(), response.body().await?))
     });
     // It is in the queue once its key is there.
     loop {
@@ -147,14 +147,14 @@ const MALFORMED: [&str; 5] = [
 async fn malformed_streams(s: &mut Session) -> Result<()> {
     for path in ["/v3/watch", "/v3/lease/keepalive"] {
         for body in MALFORMED {
-            let answer = send(s.port, "POST", path, body).await?;
-            let status = answer.status.clone();
-            let answer: Value = serde_json::from_str(&answer.body().await?)?;
+            let response = send(s.port, "POST", path, body).await?;
+            let status = response.status.clone();
+            let response: Value = serde_json::from_str(&response.body().await?)?;
             // The words are those of Go's JSON decoder.
             s.note(format!(
                 "{path} {body}: {status} code {}, error is message {}",
-                answer["code"],
-                answer["error"] == answer["message"]
+                response["code"],
+                response["error"] == response["message"]
             ));
         }
     }

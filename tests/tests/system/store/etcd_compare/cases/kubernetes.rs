@@ -7,7 +7,7 @@ use xebec_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use super::txn_compare::compare;
 use super::{get, op, put, span, then, watch_of};
 use crate::store::etcd_compare::session::Session;
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("kubernetes": objects, lists, the_compactor, watches);
 
@@ -32,8 +32,8 @@ async fn objects(s: &mut Session) -> Result<()> {
         id: 4101,
         ttl: 3600,
     };
-    let answer = s.lease().lease_grant(request).await;
-    s.record("grant", answer)?;
+    let response = s.lease().lease_grant(request).await;
+    s.record("grant", response)?;
     let leased = |value: &'static str| {
         op::put_with(pb::PutRequest {
             lease: 4101,
@@ -50,8 +50,8 @@ async fn objects(s: &mut Session) -> Result<()> {
     s.txn(if_unchanged(s.base() + 2, op::delete(KEY, "")))
         .await?;
     let request = pb::LeaseRevokeRequest { id: 4101 };
-    let answer = s.lease().lease_revoke(request).await;
-    s.record("revoke", answer).map(drop)
+    let response = s.lease().lease_revoke(request).await;
+    s.record("revoke", response).map(drop)
 }
 
 /// In pages, at the first one's revision.
@@ -111,7 +111,7 @@ async fn watches(s: &mut Session) -> Result<()> {
         progress_notify: false,
         ..watch_of("/registry/w/", "/registry/w0")
     };
-    let mut watch = Watching::open_led(s, request).await?;
+    let mut watch = WatchStream::open_led(s, request).await?;
     watch.next(s).await?;
     watch.events(s, 1).await?;
     s.put(put("/registry/v/1", "x")).await?;

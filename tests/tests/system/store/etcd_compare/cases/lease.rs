@@ -6,7 +6,7 @@ use xebec_proto::etcdserverpb as pb;
 
 use super::{get, put, watch_of};
 use crate::store::etcd_compare::session::Session;
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("lease":
     chosen_id, short_times_are_raised, too_long, exists, negative_values, revoke_deletes_keys, revoke_unknown, time_to_live,
@@ -14,42 +14,42 @@ crate::cases!("lease":
 );
 
 async fn grant(s: &mut Session, id: i64, ttl: i64) -> Result<()> {
-    let answer = s
+    let response = s
         .lease()
         .lease_grant(pb::LeaseGrantRequest { id, ttl })
         .await;
-    s.record("grant", answer).map(drop)
+    s.record("grant", response).map(drop)
 }
 
 async fn revoke(s: &mut Session, id: i64) -> Result<()> {
-    let answer = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
-    s.record("revoke", answer).map(drop)
+    let response = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
+    s.record("revoke", response).map(drop)
 }
 
 async fn left(s: &mut Session, id: i64, keys: bool) -> Result<()> {
-    let answer = s
+    let response = s
         .lease()
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys })
         .await;
-    let answer = answer.map(|answer| {
-        let mut answer = answer.into_inner();
+    let response = response.map(|response| {
+        let mut response = response.into_inner();
         // A second may have passed.
-        if (answer.granted_ttl - 2..answer.granted_ttl).contains(&answer.ttl) {
-            answer.ttl = answer.granted_ttl;
+        if (response.granted_ttl - 2..response.granted_ttl).contains(&response.ttl) {
+            response.ttl = response.granted_ttl;
         }
-        tonic::Response::new(answer)
+        tonic::Response::new(response)
     });
-    s.record("time to live", answer).map(drop)
+    s.record("time to live", response).map(drop)
 }
 
 async fn renew(s: &mut Session, ids: Vec<i64>) -> Result<()> {
     let count = ids.len();
     let requests = ids.into_iter().map(|id| pb::LeaseKeepAliveRequest { id });
     let requests = futures::stream::iter(requests).chain(futures::stream::pending());
-    let mut answers = s.lease().lease_keep_alive(requests).await?.into_inner();
+    let mut responses = s.lease().lease_keep_alive(requests).await?.into_inner();
     for _ in 0..count {
-        let answer = answers.next().await.context("an answer to each")?;
-        s.record("keep alive", answer.map(tonic::Response::new))?;
+        let response = responses.next().await.context("an answer to each")?;
+        s.record("keep alive", response.map(tonic::Response::new))?;
     }
     Ok(())
 }
@@ -72,8 +72,8 @@ async fn chosen_id(s: &mut Session) -> Result<()> {
 }
 
 async fn revoke_quietly(s: &mut Session, id: i64) -> Result<()> {
-    let answer = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
-    s.note(format!("revoked: {}", answer.is_ok()));
+    let response = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
+    s.note(format!("revoked: {}", response.is_ok()));
     Ok(())
 }
 
@@ -140,14 +140,14 @@ async fn time_to_live(s: &mut Session) -> Result<()> {
     }
     left(s, 8060, false).await?;
     // etcd lists the keys in no order.
-    let answer = s
+    let response = s
         .lease()
         .lease_time_to_live(pb::LeaseTimeToLiveRequest {
             id: 8060,
             keys: true,
         })
         .await?;
-    let mut keys = answer.into_inner().keys;
+    let mut keys = response.into_inner().keys;
     keys.sort();
     s.note(format!("{keys:?}"));
     s.put(put("tl/a", "x")).await?;
@@ -182,19 +182,19 @@ async fn list(s: &mut Session) -> Result<()> {
     for id in [8092, 8090, 8091] {
         grant(s, id, 100).await?;
     }
-    let answer = s
+    let response = s
         .lease()
         .lease_leases(pb::LeaseLeasesRequest {})
         .await?
         .into_inner();
-    let mut ids: Vec<i64> = answer.leases.into_iter().map(|lease| lease.id).collect();
+    let mut ids: Vec<i64> = response.leases.into_iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     s.note(format!("{ids:?}"));
     for id in [8092, 8090, 8091] {
         revoke(s, id).await?;
     }
-    let answer = s.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
-    s.record("leases", answer).map(drop)
+    let response = s.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+    s.record("leases", response).map(drop)
 }
 
 async fn grant_changes_no_revision(s: &mut Session) -> Result<()> {
@@ -215,7 +215,7 @@ async fn expiry(s: &mut Session) -> Result<()> {
         })
         .await?;
     }
-    let mut watch = Watching::open(s, watch_of("ex/", "ex0")).await?;
+    let mut watch = WatchStream::open(s, watch_of("ex/", "ex0")).await?;
     watch.next(s).await?;
     watch.next(s).await?;
     left(s, 8110, true).await?;

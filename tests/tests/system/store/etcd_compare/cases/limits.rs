@@ -54,11 +54,11 @@ async fn many_large_answers(s: &mut Session) -> Result<()> {
     for key in ["ml/1", "ml/2", "ml/3", "ml/4", "ml/5"] {
         s.put(large(key, 1_000_000)).await?;
     }
-    let answer = s.kv().range(super::span("ml/", "ml0")).await?.into_inner();
+    let response = s.kv().range(super::span("ml/", "ml0")).await?.into_inner();
     s.note(format!(
         "{} keys, {} counted",
-        answer.kvs.len(),
-        answer.count
+        response.kvs.len(),
+        response.count
     ));
     s.delete(super::delete("ml/", "ml0")).await?;
     Ok(())
@@ -68,14 +68,14 @@ async fn leader_required(s: &mut Session) -> Result<()> {
     for value in ["true", "false", ""] {
         let mut request = Request::new(put("lr", "1"));
         request.metadata_mut().insert("hasleader", value.parse()?);
-        let answer = s.kv().put(request).await;
-        s.record("put", answer)?;
+        let response = s.kv().put(request).await;
+        s.record("put", response)?;
     }
     Ok(())
 }
 
 async fn unknown_service(s: &mut Session) -> Result<()> {
-    let answer = crate::store::etcd_compare::http::exchange(s, "GET", "/nowhere", "").await?;
-    s.note(answer.to_string());
+    let response = crate::store::etcd_compare::http::exchange(s, "GET", "/nowhere", "").await?;
+    s.note(response.to_string());
     Ok(())
 }

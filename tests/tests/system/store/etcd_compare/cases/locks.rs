@@ -15,16 +15,16 @@ crate::cases!("locks":
 );
 
 async fn grant(s: &mut Session, id: i64) -> Result<()> {
-    let answer = s
+    let response = s
         .lease()
         .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
         .await;
-    s.record("grant", answer).map(drop)
+    s.record("grant", response).map(drop)
 }
 
 async fn revoke(s: &mut Session, id: i64) -> Result<()> {
-    let answer = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
-    s.record("revoke", answer).map(drop)
+    let response = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
+    s.record("revoke", response).map(drop)
 }
 
 fn lock_of(name: &'static str, lease: i64) -> lock::LockRequest {
@@ -36,14 +36,14 @@ fn lock_of(name: &'static str, lease: i64) -> lock::LockRequest {
 
 async fn lock_and_unlock(s: &mut Session) -> Result<()> {
     grant(s, 9001).await?;
-    let answer = s.locks().lock(lock_of("k1", 9001)).await;
-    let held = s.record("lock", answer)?.context("a lock")?;
+    let response = s.locks().lock(lock_of("k1", 9001)).await;
+    let held = s.record("lock", response)?.context("a lock")?;
     s.range(span("k1", "k2")).await?;
-    let answer = s
+    let response = s
         .locks()
         .unlock(lock::UnlockRequest { key: held.key })
         .await;
-    s.record("unlock", answer)?;
+    s.record("unlock", response)?;
     s.range(span("k1", "k2")).await?;
     revoke(s, 9001).await
 }
@@ -51,8 +51,8 @@ async fn lock_and_unlock(s: &mut Session) -> Result<()> {
 async fn lock_waits(s: &mut Session) -> Result<()> {
     grant(s, 9011).await?;
     grant(s, 9012).await?;
-    let answer = s.locks().lock(lock_of("k2", 9011)).await;
-    let held = s.record("lock", answer)?.context("a lock")?;
+    let response = s.locks().lock(lock_of("k2", 9011)).await;
+    let held = s.record("lock", response)?.context("a lock")?;
     let mut locks = s.locks();
     let second = tokio::spawn(async move { locks.lock(lock_of("k2", 9012)).await });
     // It is in the queue once its key is there.
@@ -60,13 +60,13 @@ async fn lock_waits(s: &mut Session) -> Result<()> {
         tokio::task::yield_now().await;
     }
     s.note(format!("waits: {}", !second.is_finished()));
-    let answer = s
+    let response = s
         .locks()
         .unlock(lock::UnlockRequest { key: held.key })
         .await;
-    s.record("unlock", answer)?;
-    let answer = second.await?;
-    s.record("lock", answer)?;
+    s.record("unlock", response)?;
+    let response = second.await?;
+    s.record("lock", response)?;
     revoke(s, 9011).await?;
     revoke(s, 9012).await
 }
@@ -74,15 +74,15 @@ async fn lock_waits(s: &mut Session) -> Result<()> {
 async fn lock_again(s: &mut Session) -> Result<()> {
     grant(s, 9021).await?;
     for _ in 0..2 {
-        let answer = s.locks().lock(lock_of("k3", 9021)).await;
-        s.record("lock", answer)?;
+        let response = s.locks().lock(lock_of("k3", 9021)).await;
+        s.record("lock", response)?;
     }
     revoke(s, 9021).await
 }
 
 async fn lock_without_lease(s: &mut Session) -> Result<()> {
-    let answer = s.locks().lock(lock_of("k4", 0)).await?.into_inner();
-    s.note(format!("{}", answer.key.starts_with(b"k4/")));
+    let response = s.locks().lock(lock_of("k4", 0)).await?.into_inner();
+    s.note(format!("{}", response.key.starts_with(b"k4/")));
     let held = s.kv().range(span("k4", "k5")).await?.into_inner();
     let lease = held.kvs.first().context("the lock's key")?.lease;
     let left = s
@@ -93,23 +93,23 @@ async fn lock_without_lease(s: &mut Session) -> Result<()> {
         })
         .await?;
     s.note(format!("granted {}", left.into_inner().granted_ttl));
-    let answer = s
+    let response = s
         .lease()
         .lease_revoke(pb::LeaseRevokeRequest { id: lease })
         .await;
-    s.record("revoke", answer)?;
-    let answer = s.locks().lock(lock_of("k4", 1_234_567)).await;
-    s.record("lock with an unknown lease", answer).map(drop)
+    s.record("revoke", response)?;
+    let response = s.locks().lock(lock_of("k4", 1_234_567)).await;
+    s.record("lock with an unknown lease", response).map(drop)
 }
 
 async fn unlock_unknown(s: &mut Session) -> Result<()> {
-    let answer = s
+    let response = s
         .locks()
         .unlock(lock::UnlockRequest { key: "none".into() })
         .await;
-    s.record("unlock", answer)?;
-    let answer = s.locks().unlock(lock::UnlockRequest::default()).await;
-    s.record("unlock", answer).map(drop)
+    s.record("unlock", response)?;
+    let response = s.locks().unlock(lock::UnlockRequest::default()).await;
+    s.record("unlock", response).map(drop)
 }
 
 fn campaign_of(name: &'static str, lease: i64, value: &'static str) -> election::CampaignRequest {
@@ -121,19 +121,19 @@ fn campaign_of(name: &'static str, lease: i64, value: &'static str) -> election:
 }
 
 async fn lead(s: &mut Session, request: election::CampaignRequest) -> Result<election::LeaderKey> {
-    let answer = s.elections().campaign(request).await;
-    s.record("campaign", answer)?
+    let response = s.elections().campaign(request).await;
+    s.record("campaign", response)?
         .context("leads")?
         .leader
         .context("a key")
 }
 
 async fn leader(s: &mut Session, name: &'static str) -> Result<()> {
-    let answer = s
+    let response = s
         .elections()
         .leader(election::LeaderRequest { name: name.into() })
         .await;
-    s.record("leader", answer).map(drop)
+    s.record("leader", response).map(drop)
 }
 
 async fn campaign(s: &mut Session) -> Result<()> {
@@ -165,8 +165,8 @@ async fn campaign_waits(s: &mut Session) -> Result<()> {
     }
     leader(s, "e3").await?;
     revoke(s, 9121).await?;
-    let answer = second.await?;
-    s.record("campaign", answer)?;
+    let response = second.await?;
+    s.record("campaign", response)?;
     leader(s, "e3").await?;
     revoke(s, 9122).await
 }
@@ -178,14 +178,14 @@ async fn proclaim(s: &mut Session) -> Result<()> {
         leader: Some(key),
         value: "two".into(),
     };
-    let answer = s.elections().proclaim(request).await;
-    s.record("proclaim", answer)?;
+    let response = s.elections().proclaim(request).await;
+    s.record("proclaim", response)?;
     leader(s, "e4").await?;
-    let answer = s
+    let response = s
         .elections()
         .proclaim(election::ProclaimRequest::default())
         .await;
-    s.record("proclaim", answer)?;
+    s.record("proclaim", response)?;
     revoke(s, 9131).await
 }
 
@@ -198,8 +198,8 @@ async fn proclaim_by_another(s: &mut Session) -> Result<()> {
         leader: Some(key),
         value: "two".into(),
     };
-    let answer = s.elections().proclaim(request).await;
-    s.record("proclaim", answer)?;
+    let response = s.elections().proclaim(request).await;
+    s.record("proclaim", response)?;
     s.range(span("e5", "e6")).await?;
     revoke(s, 9141).await
 }
@@ -216,19 +216,19 @@ async fn resign(s: &mut Session) -> Result<()> {
         let request = election::ResignRequest {
             leader: Some(key.clone()),
         };
-        let answer = s.elections().resign(request).await;
-        s.record("resign", answer)?;
+        let response = s.elections().resign(request).await;
+        s.record("resign", response)?;
     }
     leader(s, "e6").await?;
     revoke(s, 9151).await
 }
 
 async fn resign_without_leader(s: &mut Session) -> Result<()> {
-    let answer = s
+    let response = s
         .elections()
         .resign(election::ResignRequest::default())
         .await;
-    s.record("resign", answer).map(drop)
+    s.record("resign", response).map(drop)
 }
 
 async fn observe(s: &mut Session) -> Result<()> {

@@ -47,8 +47,8 @@ async fn alarm(
         alarm: alarm as i32,
         member_id,
     };
-    let answer = s.maintenance().alarm(request).await;
-    s.record("alarm", answer).map(drop)
+    let response = s.maintenance().alarm(request).await;
+    s.record("alarm", response).map(drop)
 }
 
 async fn alarms(s: &mut Session) -> Result<()> {
@@ -78,44 +78,44 @@ async fn alarm_stops_writes(s: &mut Session) -> Result<()> {
     let member = member.header.context("a header")?.member_id;
     alarm(s, AlarmAction::Activate, pb::AlarmType::Nospace, member).await?;
     s.put(put("al", "1")).await?;
-    let answer = s
+    let response = s
         .lease()
         .lease_grant(pb::LeaseGrantRequest { id: 7100, ttl: 100 })
         .await;
-    s.record("grant", answer)?;
+    s.record("grant", response)?;
     s.delete(delete("al", "")).await?;
     s.range(super::get("al")).await?;
     s.txn(super::then(vec![super::op::put("al", "1")])).await?;
     s.txn(super::then(vec![super::op::range(super::get("al"))]))
         .await?;
-    let answer = s
+    let response = s
         .maintenance()
         .status(pb::StatusRequest {})
         .await?
         .into_inner();
-    s.note(format!("{} errors", answer.errors.len()));
+    s.note(format!("{} errors", response.errors.len()));
     alarm(s, AlarmAction::Deactivate, pb::AlarmType::Nospace, member).await?;
     s.put(put("al", "1")).await?;
     Ok(())
 }
 
 async fn defragment(s: &mut Session) -> Result<()> {
-    let answer = s.maintenance().defragment(pb::DefragmentRequest {}).await;
-    s.record("defragment", answer).map(drop)
+    let response = s.maintenance().defragment(pb::DefragmentRequest {}).await;
+    s.record("defragment", response).map(drop)
 }
 
 async fn hash(s: &mut Session, revision: i64) -> Result<Option<u32>> {
-    let answer = s
+    let response = s
         .maintenance()
         .hash_kv(pb::HashKvRequest { revision })
         .await;
-    match answer {
-        Ok(answer) => {
-            let mut answer = answer.into_inner();
-            let hash = std::mem::take(&mut answer.hash);
+    match response {
+        Ok(response) => {
+            let mut response = response.into_inner();
+            let hash = std::mem::take(&mut response.hash);
             // Known to etcd 3.6 only.
-            answer.hash_revision = 0;
-            s.message("hash", answer)?;
+            response.hash_revision = 0;
+            s.message("hash", response)?;
             Ok(Some(hash))
         }
         Err(status) => {
@@ -148,8 +148,8 @@ async fn hash_kv_changes(s: &mut Session) -> Result<()> {
 }
 
 async fn snapshot(s: &mut Session) -> Result<()> {
-    let answer = s.maintenance().snapshot(pb::SnapshotRequest {}).await;
-    let mut parts = match answer {
+    let response = s.maintenance().snapshot(pb::SnapshotRequest {}).await;
+    let mut parts = match response {
         Ok(parts) => parts.into_inner(),
         Err(status) => {
             s.error("snapshot", &status);
@@ -178,11 +178,11 @@ async fn move_leader(s: &mut Session) -> Result<()> {
         .into_inner()
         .leader;
     for target_id in [12_345, 0, own] {
-        let answer = s
+        let response = s
             .maintenance()
             .move_leader(pb::MoveLeaderRequest { target_id })
             .await;
-        s.record("move leader", answer)?;
+        s.record("move leader", response)?;
     }
     Ok(())
 }
@@ -193,8 +193,8 @@ async fn downgrade(s: &mut Session) -> Result<()> {
             action,
             version: version.to_owned(),
         };
-        let answer = s.maintenance().downgrade(request).await;
-        s.record("downgrade", answer).map(drop)
+        let response = s.maintenance().downgrade(request).await;
+        s.record("downgrade", response).map(drop)
     };
     ask(s, DowngradeAction::Validate as i32, "").await?;
     ask(s, DowngradeAction::Validate as i32, "nonsense").await?;
@@ -207,24 +207,24 @@ async fn downgrade(s: &mut Session) -> Result<()> {
 
 async fn health_checks(s: &mut Session) -> Result<()> {
     for service in ["", "etcdserverpb.KV", "nonsense"] {
-        let answer = s
+        let response = s
             .health()
             .check(health::HealthCheckRequest {
                 service: service.to_owned(),
             })
             .await;
-        match answer {
-            Ok(answer) => s.note(format!("{service:?}: {:?}", answer.into_inner().status())),
+        match response {
+            Ok(response) => s.note(format!("{service:?}: {:?}", response.into_inner().status())),
             Err(status) => s.error(service, &status),
         }
     }
-    let answer = s
+    let response = s
         .health()
         .watch(health::HealthCheckRequest::default())
         .await;
-    match answer {
-        Ok(answer) => {
-            let first = answer.into_inner().next().await.context("a status")?;
+    match response {
+        Ok(response) => {
+            let first = response.into_inner().next().await.context("a status")?;
             s.note(format!("{:?}", first?.status()));
         }
         Err(status) => s.error("watch", &status),
@@ -234,9 +234,15 @@ async fn health_checks(s: &mut Session) -> Result<()> {
 
 /// The older call: of everything, and without a revision.
 async fn hash_of_all(s: &mut Session) -> Result<()> {
-    let answer = s.maintenance().hash(pb::HashRequest {}).await?.into_inner();
-    let first = answer.hash;
-    s.message("hash", pb::HashResponse { hash: 0, ..answer })?;
+    let response = s.maintenance().hash(pb::HashRequest {}).await?.into_inner();
+    let first = response.hash;
+    s.message(
+        "hash",
+        pb::HashResponse {
+            hash: 0,
+            ..response
+        },
+    )?;
     s.put(put("ha", "1")).await?;
     let second = s.maintenance().hash(pb::HashRequest {}).await?;
     s.note(format!("changes {}", first != second.into_inner().hash));

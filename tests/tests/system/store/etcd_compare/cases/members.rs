@@ -12,9 +12,9 @@ use xebec_proto::etcdserverpb as pb;
 use super::{get, put, watch_of};
 use crate::store::etcd_compare::session::Session;
 use crate::store::etcd_compare::three::{MembersCase, healthy};
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Where nobody listens. What is added in one second under the same URL has the same id in etcd, once and for all.
 const NOWHERE: &str = "http://127.0.0.1:1";
 const NOWHERE_EITHER: &str = "http://127.0.0.1:3";
@@ -49,8 +49,8 @@ async fn list(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
         s.turn_to(cluster.port(at)).await?;
         for linearizable in [false, true] {
             let request = pb::MemberListRequest { linearizable };
-            let answer = s.cluster().member_list(request).await;
-            s.record("list", answer)?;
+            let response = s.cluster().member_list(request).await;
+            s.record("list", response)?;
         }
     }
     Ok(())
@@ -65,8 +65,8 @@ async fn id_of(s: &Session, name: &str) -> Result<u64> {
 
 async fn move_leader(s: &mut Session, what: &str, target_id: u64) -> Result<()> {
     let request = pb::MoveLeaderRequest { target_id };
-    let answer = s.maintenance().move_leader(request).await;
-    s.record(&format!("move the leader to {what}"), answer)
+    let response = s.maintenance().move_leader(request).await;
+    s.record(&format!("move the leader to {what}"), response)
         .map(drop)
 }
 
@@ -101,27 +101,29 @@ async fn add_at(s: &mut Session, urls: &[&str], is_learner: bool) -> Result<u64>
         peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),
         is_learner,
     };
-    let answer = s.cluster().member_add(request).await;
-    let added = s.record("add", answer)?.and_then(|answer| answer.member);
+    let response = s.cluster().member_add(request).await;
+    let added = s
+        .record("add", response)?
+        .and_then(|response| response.member);
     settle(s).await?;
     Ok(added.map_or(0, |member| member.id))
 }
 
 async fn promote(s: &mut Session, id: u64) -> Result<()> {
-    let answer = s
+    let response = s
         .cluster()
         .member_promote(pb::MemberPromoteRequest { id })
         .await;
-    s.record("promote", answer)?;
+    s.record("promote", response)?;
     settle(s).await
 }
 
 async fn remove(s: &mut Session, id: u64) -> Result<()> {
-    let answer = s
+    let response = s
         .cluster()
         .member_remove(pb::MemberRemoveRequest { id })
         .await;
-    s.record("remove", answer)?;
+    s.record("remove", response)?;
     settle(s).await
 }
 
@@ -130,15 +132,15 @@ async fn update(s: &mut Session, id: u64, urls: &[&str]) -> Result<()> {
         id,
         peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),
     };
-    let answer = s.cluster().member_update(request).await;
-    s.record("update", answer)?;
+    let response = s.cluster().member_update(request).await;
+    s.record("update", response)?;
     settle(s).await
 }
 
 async fn members(s: &mut Session) -> Result<()> {
     let request = pb::MemberListRequest { linearizable: true };
-    let answer = s.cluster().member_list(request).await;
-    s.record("list", answer).map(drop)
+    let response = s.cluster().member_list(request).await;
+    s.record("list", response).map(drop)
 }
 
 async fn a_learner_that_never_starts(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
@@ -221,7 +223,7 @@ async fn a_learner_that_learns(s: &mut Session, cluster: &mut StoreCluster) -> R
     let id = add(s, &cluster.members[at].peer.clone(), true).await?;
     start(cluster, at, &[0, 1, 2])?;
     let own = cluster.port(at);
-    eventually_async("it has caught up", LIMIT, async || {
+    eventually_async("it has caught up", WAIT_TIMEOUT, async || {
         let there = Session::at(own).await?;
         let request = pb::RangeRequest {
             serializable: true,
@@ -234,9 +236,9 @@ async fn a_learner_that_learns(s: &mut Session, cluster: &mut StoreCluster) -> R
     .await?;
     let asked = s.port;
     s.turn_to(own).await?;
-    refusals(s).await?;
+    rejections(s).await?;
     s.turn_to(asked).await?;
-    eventually_async("it is promoted", LIMIT, async || {
+    eventually_async("it is promoted", WAIT_TIMEOUT, async || {
         let request = pb::MemberPromoteRequest { id };
         s.cluster().member_promote(request).await?;
         Ok(())
@@ -255,7 +257,7 @@ async fn a_learner_that_learns(s: &mut Session, cluster: &mut StoreCluster) -> R
 }
 
 /// What a learner says to calls that are not for it.
-async fn refusals(s: &mut Session) -> Result<()> {
+async fn rejections(s: &mut Session) -> Result<()> {
     s.range(pb::RangeRequest {
         serializable: true,
         ..get("al")
@@ -296,7 +298,7 @@ async fn refusals(s: &mut Session) -> Result<()> {
 /// A removed member's process ends by itself.
 fn ends(s: &mut Session, cluster: &mut StoreCluster, at: usize) -> Result<()> {
     let mut process = cluster.members[at].process.take().context("it ran")?;
-    eventually("the removed member ends", LIMIT, || {
+    eventually("the removed member ends", WAIT_TIMEOUT, || {
         process.ended()?.context("it still runs")
     })?;
     s.note("the removed member has ended");
@@ -306,19 +308,19 @@ fn ends(s: &mut Session, cluster: &mut StoreCluster, at: usize) -> Result<()> {
 async fn the_member_that_is_asked_goes(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     s.turn_to(cluster.port(2)).await?;
     let id = id_of(s, "m2").await?;
-    let answer = s
+    let response = s
         .cluster()
         .member_remove(pb::MemberRemoveRequest { id })
         .await;
     // Whether etcd answers before it stops is chance; this store always does.
-    match answer {
-        Ok(answer) => {
-            let answer = answer.into_inner();
-            let mut left: Vec<_> = answer.members.iter().map(|it| it.name.as_str()).collect();
+    match response {
+        Ok(response) => {
+            let response = response.into_inner();
+            let mut left: Vec<_> = response.members.iter().map(|it| it.name.as_str()).collect();
             left.sort_unstable();
             ensure!(
-                answer.header.is_some() && left == ["m0", "m1"],
-                "{answer:?}"
+                response.header.is_some() && left == ["m0", "m1"],
+                "{response:?}"
             );
         }
         Err(status) => ensure!(
@@ -344,9 +346,9 @@ async fn the_member_that_is_asked_goes(s: &mut Session, cluster: &mut StoreClust
     members(s).await
 }
 
-/// Waits until all members have told their names.
+/// Waits until all members have published their names.
 async fn members_named(s: &Session, count: usize) -> Result<()> {
-    eventually_async("all have started", LIMIT, async || {
+    eventually_async("all have started", WAIT_TIMEOUT, async || {
         let request = pb::MemberListRequest { linearizable: true };
         let members = s.cluster().member_list(request).await?.into_inner().members;
         let named = members
@@ -369,7 +371,7 @@ async fn the_leader_goes(s: &mut Session, cluster: &mut StoreCluster) -> Result<
     let id = id_of(s, "m0").await?;
     remove(s, id).await?;
     ends(s, cluster, 0)?;
-    eventually_async("another leads", LIMIT, async || {
+    eventually_async("another leads", WAIT_TIMEOUT, async || {
         s.kv().put(put("lg", "1")).await?;
         Ok(())
     })
@@ -379,7 +381,7 @@ async fn the_leader_goes(s: &mut Session, cluster: &mut StoreCluster) -> Result<
 
 /// A member that was added to vote does so once it has caught up.
 async fn serves(s: &Session) -> Result<()> {
-    eventually_async("it serves", LIMIT, async || {
+    eventually_async("it serves", WAIT_TIMEOUT, async || {
         s.kv().range(get("none")).await?;
         Ok(())
     })
@@ -397,13 +399,13 @@ fn wanting_leader<T>(request: T) -> Request<T> {
 /// go on.
 async fn a_leader_is_lost(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     s.put(put("ll", "1")).await?;
-    let mut led = Watching::open_led(s, watch_of("ll", "")).await?;
+    let mut led = WatchStream::open_led(s, watch_of("ll", "")).await?;
     led.next(s).await?;
-    let mut unled = Watching::open(s, watch_of("ll", "")).await?;
+    let mut unled = WatchStream::open(s, watch_of("ll", "")).await?;
     unled.next(s).await?;
     let request = pb::LeaseGrantRequest { id: 9901, ttl: 600 };
-    let answer = s.lease().lease_grant(request).await;
-    s.record("grant", answer)?;
+    let response = s.lease().lease_grant(request).await;
+    s.record("grant", response)?;
     let requests = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 9901 }]);
     let requests = wanting_leader(requests.chain(futures::stream::pending()));
     let mut renewals = s.lease().lease_keep_alive(requests).await?.into_inner();
@@ -414,18 +416,18 @@ async fn a_leader_is_lost(s: &mut Session, cluster: &mut StoreCluster) -> Result
     cluster.kill(2)?;
     let end = led.end().await?;
     s.error("a watch that wants a leader", &end);
-    let end = tokio::time::timeout(LIMIT, renewals.next()).await?;
+    let end = tokio::time::timeout(WAIT_TIMEOUT, renewals.next()).await?;
     let end = end.context("an error")?.err().context("not a renewal")?;
     s.error("a keepalive that wants a leader", &end);
-    let answer = s.kv().put(wanting_leader(put("ll", "2"))).await;
-    s.record("put", answer)?;
+    let response = s.kv().put(wanting_leader(put("ll", "2"))).await;
+    s.record("put", response)?;
     let serializable = pb::RangeRequest {
         serializable: true,
         ..get("ll")
     };
-    let answer = s.kv().range(wanting_leader(serializable.clone())).await;
-    s.record("range", answer)?;
-    let again = match Watching::open_led(s, watch_of("ll", "")).await {
+    let response = s.kv().range(wanting_leader(serializable.clone())).await;
+    s.record("range", response)?;
+    let again = match WatchStream::open_led(s, watch_of("ll", "")).await {
         Ok(mut watch) => watch.end().await?,
         Err(error) => error.downcast::<tonic::Status>()?,
     };

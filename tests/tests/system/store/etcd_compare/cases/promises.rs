@@ -4,14 +4,14 @@ use anyhow::{Context, Result, ensure};
 
 use super::{put, watch_of};
 use crate::store::etcd_compare::session::Session;
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("promises": progress_never_overtakes);
 
 /// A progress that names a revision comes after all events up to it (etcd's issue 15220).
 async fn progress_never_overtakes(s: &mut Session) -> Result<()> {
     const WRITES: i64 = 300;
-    let mut watch = Watching::open(s, watch_of("pn", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("pn", "")).await?;
     watch.response().await?;
     let (mut kv, last) = (s.kv(), s.base() + WRITES);
     let writes = tokio::spawn(async move {

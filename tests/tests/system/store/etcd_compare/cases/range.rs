@@ -355,8 +355,8 @@ async fn keys_only_of_leased(s: &mut Session) -> Result<()> {
         id: lease,
         ttl: 600,
     };
-    let answer = s.lease().lease_grant(request).await;
-    s.record("grant", answer)?;
+    let response = s.lease().lease_grant(request).await;
+    s.record("grant", response)?;
     s.put(pb::PutRequest {
         lease,
         ..put("kl", "x")
@@ -368,6 +368,6 @@ async fn keys_only_of_leased(s: &mut Session) -> Result<()> {
     })
     .await?;
     let request = pb::LeaseRevokeRequest { id: lease };
-    let answer = s.lease().lease_revoke(request).await;
-    s.record("revoke", answer).map(drop)
+    let response = s.lease().lease_revoke(request).await;
+    s.record("revoke", response).map(drop)
 }

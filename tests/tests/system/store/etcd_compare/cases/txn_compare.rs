@@ -42,14 +42,14 @@ async fn holds(s: &mut Session, compare: Vec<pb::Compare>) -> Result<()> {
 
 async fn compare_targets(s: &mut Session) -> Result<()> {
     let lease = 6001;
-    let answer = s
+    let response = s
         .lease()
         .lease_grant(pb::LeaseGrantRequest {
             id: lease,
             ttl: 600,
         })
         .await;
-    s.record("grant", answer)?;
+    s.record("grant", response)?;
     s.put(put("c", "m")).await?;
     s.put(pb::PutRequest {
         lease,
@@ -73,11 +73,11 @@ async fn compare_targets(s: &mut Session) -> Result<()> {
             holds(s, vec![compare("c", CompareTarget::Value, result, to)]).await?;
         }
     }
-    let answer = s
+    let response = s
         .lease()
         .lease_revoke(pb::LeaseRevokeRequest { id: lease })
         .await;
-    s.record("revoke", answer).map(drop)
+    s.record("revoke", response).map(drop)
 }
 
 async fn compare_missing_keys(s: &mut Session) -> Result<()> {

@@ -6,7 +6,7 @@ use xebec_proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::{delete, op, put, then, watch_of};
 use crate::store::etcd_compare::session::Session;
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("watch":
     from_now, from_the_past, from_the_future, negative_start, empty_range, empty_key, ids, duplicate_id, cancel,
@@ -17,7 +17,7 @@ crate::cases!("watch":
 
 async fn from_now(s: &mut Session) -> Result<()> {
     s.put(put("fn", "before")).await?;
-    let mut watch = Watching::open(s, watch_of("fn", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("fn", "")).await?;
     watch.next(s).await?;
     s.put(put("fn", "1")).await?;
     s.put(put("fm", "1")).await?;
@@ -32,7 +32,7 @@ async fn from_the_past(s: &mut Session) -> Result<()> {
     s.delete(delete("fp", "")).await?;
     for after in 1..=3 {
         let start_revision = s.base() + after;
-        let mut watch = Watching::open(
+        let mut watch = WatchStream::open(
             s,
             pb::WatchCreateRequest {
                 start_revision,
@@ -48,7 +48,7 @@ async fn from_the_past(s: &mut Session) -> Result<()> {
 
 async fn from_the_future(s: &mut Session) -> Result<()> {
     let start_revision = s.base() + 3;
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             start_revision,
@@ -64,7 +64,7 @@ async fn from_the_future(s: &mut Session) -> Result<()> {
 }
 
 async fn negative_start(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             start_revision: -1,
@@ -79,7 +79,7 @@ async fn negative_start(s: &mut Session) -> Result<()> {
 }
 
 async fn empty_range(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("b", "a")).await?;
+    let mut watch = WatchStream::open(s, watch_of("b", "a")).await?;
     watch.next(s).await?;
     watch.create(watch_of("b", "b")).await?;
     watch.next(s).await?;
@@ -89,7 +89,7 @@ async fn empty_range(s: &mut Session) -> Result<()> {
 }
 
 async fn empty_key(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("", "")).await?;
     watch.next(s).await?;
     watch.create(watch_of("", "\0")).await?;
     watch.next(s).await?;
@@ -106,7 +106,7 @@ async fn empty_key(s: &mut Session) -> Result<()> {
 }
 
 async fn ids(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("id", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("id", "")).await?;
     watch.next(s).await?;
     for watch_id in [0, 5, 2, 0, 0, 0, i64::MAX, 0] {
         watch
@@ -121,7 +121,7 @@ async fn ids(s: &mut Session) -> Result<()> {
 }
 
 async fn duplicate_id(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             watch_id: 7,
@@ -143,7 +143,7 @@ async fn duplicate_id(s: &mut Session) -> Result<()> {
 }
 
 async fn negative_id(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             watch_id: -9,
@@ -157,7 +157,7 @@ async fn negative_id(s: &mut Session) -> Result<()> {
 }
 
 async fn cancel(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("cc", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("cc", "")).await?;
     watch.next(s).await?;
     watch.create(watch_of("cd", "")).await?;
     watch.next(s).await?;
@@ -169,7 +169,7 @@ async fn cancel(s: &mut Session) -> Result<()> {
 }
 
 async fn id_after_cancel(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("ic", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("ic", "")).await?;
     watch.next(s).await?;
     watch.cancel(0).await?;
     watch.next(s).await?;
@@ -201,7 +201,7 @@ async fn id_after_cancel(s: &mut Session) -> Result<()> {
 }
 
 async fn cancel_unknown(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("cu", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("cu", "")).await?;
     watch.next(s).await?;
     watch.cancel(42).await?;
     // Whatever the cancel was answered with would come first.
@@ -215,7 +215,7 @@ async fn filtered(s: &mut Session, filters: Vec<i32>, end: &'static str) -> Resu
         filters,
         ..watch_of("fi/", "fi0")
     };
-    let mut watch = Watching::open(s, request).await?;
+    let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     s.put(put("fi/1", "1")).await?;
     s.delete(delete("fi/1", "")).await?;
@@ -246,7 +246,7 @@ async fn both_filters(s: &mut Session) -> Result<()> {
 }
 
 async fn unknown_filter(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             filters: vec![7],
@@ -261,7 +261,7 @@ async fn unknown_filter(s: &mut Session) -> Result<()> {
 
 async fn previous(s: &mut Session) -> Result<()> {
     s.put(put("pv", "0")).await?;
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             prev_kv: true,
@@ -288,13 +288,13 @@ async fn previous_in_history(s: &mut Session) -> Result<()> {
         start_revision,
         ..watch_of("ph", "")
     };
-    let mut watch = Watching::open(s, request).await?;
+    let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.events(s, 4).await
 }
 
 async fn revisions_stay_whole(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("rw/", "rw0")).await?;
+    let mut watch = WatchStream::open(s, watch_of("rw/", "rw0")).await?;
     watch.next(s).await?;
     s.txn(then(vec![
         op::put("rw/2", "1"),
@@ -311,7 +311,7 @@ async fn revisions_stay_whole(s: &mut Session) -> Result<()> {
 }
 
 async fn many_on_one_stream(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("mo", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("mo", "")).await?;
     watch.next(s).await?;
     for _ in 0..20 {
         watch.create(watch_of("mo", "mp")).await?;
@@ -345,7 +345,7 @@ async fn fragments(s: &mut Session) -> Result<()> {
             prev_kv: true,
             ..watch_of("fr/", "fr0")
         };
-        let mut watch = Watching::open(s, request_watch).await?;
+        let mut watch = WatchStream::open(s, request_watch).await?;
         watch.next(s).await?;
         s.kv().txn(request()).await?;
         s.kv().txn(request()).await?;
@@ -362,7 +362,7 @@ async fn fragments(s: &mut Session) -> Result<()> {
 }
 
 async fn fragment_of_one_event(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(
+    let mut watch = WatchStream::open(
         s,
         pb::WatchCreateRequest {
             fragment: true,
@@ -377,7 +377,7 @@ async fn fragment_of_one_event(s: &mut Session) -> Result<()> {
 }
 
 async fn an_empty_request(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("er", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("er", "")).await?;
     watch.next(s).await?;
     watch.ask_nothing().await?;
     watch.create(watch_of("er", "")).await?;
@@ -387,7 +387,7 @@ async fn an_empty_request(s: &mut Session) -> Result<()> {
 
 async fn ranges(s: &mut Session) -> Result<()> {
     for (key, end, seen) in [("ra/b", "ra/d", 3), ("ra/b", "\0", 4), ("ra/", "ra0", 5)] {
-        let mut watch = Watching::open(s, watch_of(key, end)).await?;
+        let mut watch = WatchStream::open(s, watch_of(key, end)).await?;
         watch.next(s).await?;
         for key in ["ra/a", "ra/b", "ra/c", "ra/d", "ra/c"] {
             s.put(put(key, "1")).await?;
@@ -398,7 +398,7 @@ async fn ranges(s: &mut Session) -> Result<()> {
 }
 
 async fn no_events_for_nothing(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("nn", "no")).await?;
+    let mut watch = WatchStream::open(s, watch_of("nn", "no")).await?;
     watch.next(s).await?;
     s.delete(delete("nn", "no")).await?;
     s.txn(then(vec![op::delete("nn", "")])).await?;
@@ -408,11 +408,11 @@ async fn no_events_for_nothing(s: &mut Session) -> Result<()> {
 }
 
 async fn lease_end(s: &mut Session) -> Result<()> {
-    let answer = s
+    let reply = s
         .lease()
         .lease_grant(pb::LeaseGrantRequest { id: 7001, ttl: 600 })
         .await;
-    s.record("grant", answer)?;
+    s.record("grant", reply)?;
     for key in ["le/3", "le/1", "le/2"] {
         s.put(pb::PutRequest {
             lease: 7001,
@@ -420,21 +420,21 @@ async fn lease_end(s: &mut Session) -> Result<()> {
         })
         .await?;
     }
-    let mut watch = Watching::open(s, watch_of("le/", "le0")).await?;
+    let mut watch = WatchStream::open(s, watch_of("le/", "le0")).await?;
     watch.next(s).await?;
-    let answer = s
+    let reply = s
         .lease()
         .lease_revoke(pb::LeaseRevokeRequest { id: 7001 })
         .await;
-    s.record("revoke", answer)?;
+    s.record("revoke", reply)?;
     watch.next(s).await?;
     Ok(())
 }
 
-/// More than all buffers on the way hold is written before the client reads: it is told all of it, in order.
+/// More than all buffers on the way hold is written before the client reads: it receives all of it, in order.
 async fn a_client_that_reads_late(s: &mut Session) -> Result<()> {
     const WRITES: i64 = 400;
-    let mut watch = Watching::open(s, watch_of("rl", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("rl", "")).await?;
     watch.next(s).await?;
     for _ in 0..WRITES {
         let value = vec![b'x'; 64 * 1024];

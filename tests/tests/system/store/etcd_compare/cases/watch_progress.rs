@@ -5,12 +5,12 @@ use xebec_proto::etcdserverpb as pb;
 
 use super::{put, watch_of};
 use crate::store::etcd_compare::session::Session;
-use crate::store::etcd_compare::watching::Watching;
+use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("watch_progress": when_synced, after_events, for_all_watchers, none_in_the_future, after_cancel, without_watchers, told_when_idle);
 
 async fn when_synced(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("ws", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("ws", "")).await?;
     watch.next(s).await?;
     watch.ask_progress().await?;
     watch.next(s).await?;
@@ -21,7 +21,7 @@ async fn when_synced(s: &mut Session) -> Result<()> {
 }
 
 async fn after_events(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("ae", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("ae", "")).await?;
     watch.next(s).await?;
     s.put(put("ae", "1")).await?;
     watch.events(s, 1).await?;
@@ -31,7 +31,7 @@ async fn after_events(s: &mut Session) -> Result<()> {
 }
 
 async fn for_all_watchers(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("fa", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("fa", "")).await?;
     watch.next(s).await?;
     watch.create(watch_of("fb", "")).await?;
     watch.next(s).await?;
@@ -42,14 +42,14 @@ async fn for_all_watchers(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// No answer while one watcher of the stream has not begun.
+/// No response while one watcher of the stream has not begun.
 async fn none_in_the_future(s: &mut Session) -> Result<()> {
     let start_revision = s.base() + 2;
     let request = pb::WatchCreateRequest {
         start_revision,
         ..watch_of("nf", "")
     };
-    let mut watch = Watching::open(s, request).await?;
+    let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.ask_progress().await?;
     s.put(put("nf", "1")).await?;
@@ -61,7 +61,7 @@ async fn none_in_the_future(s: &mut Session) -> Result<()> {
 }
 
 async fn after_cancel(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("ac", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("ac", "")).await?;
     watch.next(s).await?;
     watch.cancel(0).await?;
     watch.next(s).await?;
@@ -72,9 +72,9 @@ async fn after_cancel(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A stream whose last watcher was cancelled is told the revision, too.
+/// A stream whose last watcher was cancelled is sent the revision, too.
 async fn without_watchers(s: &mut Session) -> Result<()> {
-    let mut watch = Watching::open(s, watch_of("wo", "")).await?;
+    let mut watch = WatchStream::open(s, watch_of("wo", "")).await?;
     watch.next(s).await?;
     watch.cancel(0).await?;
     watch.next(s).await?;
@@ -83,14 +83,14 @@ async fn without_watchers(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Who asked for it is told from time to time while nothing happens, others are not.
+/// Only a watcher that asked for them gets progress notifications while nothing happens.
 async fn told_when_idle(s: &mut Session) -> Result<()> {
     let request = pb::WatchCreateRequest {
         progress_notify: true,
         watch_id: 3,
         ..watch_of("ti", "")
     };
-    let mut watch = Watching::open(s, request).await?;
+    let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.create(watch_of("tj", "")).await?;
     watch.next(s).await?;
@@ -98,7 +98,7 @@ async fn told_when_idle(s: &mut Session) -> Result<()> {
         watch.next(s).await?;
     }
     s.put(put("ti", "1")).await?;
-    // What it is told before the event is older.
+    // What it receives before the event is older.
     let event = loop {
         let response = watch.response().await?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);

@@ -12,16 +12,16 @@ crate::cases!("writes":
 );
 
 async fn grant(s: &mut Session, id: i64) -> Result<()> {
-    let answer = s
+    let response = s
         .lease()
         .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
         .await;
-    s.record("grant", answer).map(drop)
+    s.record("grant", response).map(drop)
 }
 
 async fn revoke(s: &mut Session, id: i64) -> Result<()> {
-    let answer = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
-    s.record("revoke", answer).map(drop)
+    let response = s.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
+    s.record("revoke", response).map(drop)
 }
 
 async fn versions_start_over(s: &mut Session) -> Result<()> {

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::{Cluster, Kubectl, contains, eventually};
 
-use super::driver::{Driver, PATIENCE};
+use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, pod, run_pods, say};
 
 /// A raw device, and a volume that lives and dies with its pod.
@@ -71,7 +71,9 @@ fn a_volume_lives_from_its_claim_to_its_end() -> Result<()> {
 
     kubectl.run("delete pods --all --timeout=60s")?;
     kubectl.run("delete volumesnapshots,pvc --all --timeout=60s")?;
-    eventually("nothing is left", PATIENCE, || driver.is_clean(&kubectl))
+    eventually("nothing is left", WAIT_TIMEOUT, || {
+        driver.is_clean(&kubectl)
+    })
 }
 
 /// What the driver learns of the pod, as its CSIDriver asks.

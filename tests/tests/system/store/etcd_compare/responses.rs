@@ -1,7 +1,7 @@
-//! What `xebec store` itself answers where it answers other than etcd: one file per case below `answers/`, so that a listed
-//! difference is no place where any answer passes.
+//! What `xebec store` itself answers where it answers other than etcd: one file per case below `responses/`, so that a listed
+//! difference is no place where any response passes.
 //!
-//! `UPDATE_EXPECT=1` writes the files anew; what changed is then seen in the diff.
+//! `UPDATE_EXPECT=1` rewrites the files; what changed is then seen in the diff.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -11,18 +11,18 @@ use tests::repository;
 
 use super::session;
 
-/// The expected answers of one test.
-pub struct Answers {
+/// The expected responses of one test.
+pub struct ExpectedResponses {
     folder: PathBuf,
     /// Files that no case was compared with yet.
     left: BTreeSet<String>,
     update: bool,
 }
 
-impl Answers {
+impl ExpectedResponses {
     /// Those of the test that asks so: `alone`, `followers` or `members`.
     pub fn of(asked: &str) -> Result<Self> {
-        let folder = repository().join("tests/tests/system/store/etcd_compare/answers");
+        let folder = repository().join("tests/tests/system/store/etcd_compare/responses");
         let folder = folder.join(asked);
         let mut left = BTreeSet::new();
         if folder.is_dir() {
@@ -74,23 +74,23 @@ impl Answers {
 }
 
 #[test]
-fn another_answer_is_found() -> Result<()> {
+fn a_different_response_is_detected() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text);
     write("a.case.txt", "put: one\n")?;
     write("b.case.txt", "put: one\n")?;
-    let mut answers = Answers {
+    let mut responses = ExpectedResponses {
         folder: folder.path().to_owned(),
         left: BTreeSet::from(["a.case.txt".to_owned(), "b.case.txt".to_owned()]),
         update: false,
     };
-    let mut check = |case: &str, line: &str| answers.check(case, &[line.to_owned()]);
+    let mut check = |case: &str, line: &str| responses.check(case, &[line.to_owned()]);
     assert_eq!(check("a::case", "put: one")?, None);
     let other = check("a::case", "put: two")?.unwrap_or_default();
     assert!(other.contains("put: two"), "{other}");
     let new = check("c::case", "put: one")?.unwrap_or_default();
     assert!(new.contains("without an expected answer"), "{new}");
-    let left: Vec<String> = answers.unknown().collect();
+    let left: Vec<String> = responses.unknown().collect();
     assert!(left.len() == 1 && left[0].contains("b.case"), "{left:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Accounts that every cluster has without anybody giving them rights: what they may do is written down in `standing.txt`,
+//! Accounts that every cluster has without anybody giving them permissions: what they may do is written down in `builtin.txt`,
 //! and all else that discovery lists is refused.
 
 use std::collections::BTreeMap;
@@ -7,14 +7,14 @@ use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
-use super::AT_ONCE;
+use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{NAMESPACES, Resource, VERBS};
 use super::verbs::forms;
 
 const ACCOUNTS: [(&str, &str, &[&str]); 5] = [
     ("anonymous", "system:anonymous", &["system:unauthenticated"]),
-    ("no rights", "somebody", &["system:authenticated"]),
+    ("no permissions", "somebody", &["system:authenticated"]),
     (
         "service account",
         "system:serviceaccount:a:default",
@@ -57,7 +57,7 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
         }
     }
     let found = lines.join("\n") + "\n";
-    let expected = include_str!("standing.txt");
+    let expected = include_str!("builtin.txt");
     let differences: Vec<String> = [("+", &found[..], expected), ("-", expected, &found[..])]
         .into_iter()
         .flat_map(|(sign, these, those)| {
@@ -68,7 +68,7 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
         .collect();
     ensure!(
         differences.is_empty(),
-        "standing.txt:\n{}",
+        "builtin.txt:\n{}",
         differences.join("\n")
     );
     Ok(())
@@ -96,14 +96,14 @@ async fn allowed_to(
             "PATCH json" => json!([]),
             _ => json!({}),
         };
-        let answer = api.ask(account, form.method, &form.path, body).await?;
+        let response = api.ask(account, form.method, &form.path, body).await?;
         let part = match form.part.group.as_str() {
             "" => form.part.path(),
             group => format!("{}.{group}", form.part.path()),
         };
-        let allowed = !answer.denies(form.verb, &form.part);
+        let allowed = !response.denies(form.verb, &form.part);
         Ok::<_, anyhow::Error>(allowed.then_some((part, form.verb)))
     });
-    let found: Vec<_> = asked.buffer_unordered(AT_ONCE).try_collect().await?;
+    let found: Vec<_> = asked.buffer_unordered(CONCURRENCY).try_collect().await?;
     Ok(found.into_iter().flatten().collect())
 }

@@ -17,7 +17,7 @@ use crate::fleet::Fleet;
 use crate::register::SERVICE;
 
 /// How long it waits after an error.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Context {
     client: Client,
@@ -35,7 +35,11 @@ pub async fn run(client: Client) {
     Controller::new(fleets, watcher::Config::default())
         .owns(rosters, ours)
         .shutdown_on_signal()
-        .run(reconcile, |_, _, _| Action::requeue(AGAIN), context)
+        .run(
+            reconcile,
+            |_, _, _| Action::requeue(RETRY_INTERVAL),
+            context,
+        )
         .for_each(|done| async move {
             match done {
                 Ok((fleet, _)) => println!("kept {fleet}"),

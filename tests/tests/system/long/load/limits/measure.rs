@@ -13,7 +13,7 @@ use tests::eventually;
 use super::client::{Client, read};
 
 /// How long another client may wait.
-const WAIT_LIMIT: Duration = Duration::from_millis(100);
+const MAX_LATENCY: Duration = Duration::from_millis(100);
 /// A machine that does other things beside this test answers later, whatever the server does: so many times the wait
 /// without load is allowed.
 const TIMES_UNLOADED: u32 = 10;
@@ -24,7 +24,7 @@ const WATCHED: Duration = Duration::from_secs(3);
 /// What a server has.
 const MEMORY_KILOBYTES: u64 = 1 << 20;
 /// How long memory may be kept after it was needed, and how much of it is no matter.
-const GIVEN_BACK: Duration = Duration::from_secs(60);
+const MEMORY_RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEPT_KILOBYTES: u64 = 64 << 10;
 
 /// Another client, on a thread of its own.
@@ -82,16 +82,19 @@ async fn ask(client: &Client, stop: &AtomicBool) -> Result<Vec<Duration>> {
         ] {
             let begin = Instant::now();
             sender.ready().await?;
-            let answer = read(sender.send_request(request).await?).await?;
+            let response = read(sender.send_request(request).await?).await?;
             waits.push(begin.elapsed());
-            ensure!(answer.status.is_success(), "the neighbour got {answer:?}");
+            ensure!(
+                response.status.is_success(),
+                "the neighbour got {response:?}"
+            );
         }
         tokio::time::sleep(PAUSE).await;
     }
     Ok(waits)
 }
 
-/// The server's memory, as the kernel tells it.
+/// The server's memory, as the kernel reports it.
 #[derive(Clone, Copy)]
 pub struct Memory {
     pid: u32,
@@ -99,7 +102,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Notes what it has now and begins to look for the peak.
+    /// Records its current use and begins to look for the peak.
     pub fn watch(pid: u32) -> Result<Self> {
         // 5 resets the peak (proc(5)).
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
@@ -116,7 +119,7 @@ impl Memory {
 
     /// Waits until most of it is given back.
     pub fn is_given_back(&self) -> Result<()> {
-        eventually("memory is given back", GIVEN_BACK, || {
+        eventually("memory is given back", MEMORY_RELEASE_TIMEOUT, || {
             let kept = kilobytes(self.pid, "VmRSS")?.saturating_sub(self.before);
             ensure!(kept < KEPT_KILOBYTES, "{} MB are kept", kept >> 10);
             Ok(())
@@ -133,5 +136,5 @@ fn kilobytes(pid: u32, field: &str) -> Result<u64> {
 
 /// What a neighbour may wait here, after it has waited so long without load.
 pub fn limit(unloaded: Duration) -> Duration {
-    WAIT_LIMIT.max(unloaded * TIMES_UNLOADED)
+    MAX_LATENCY.max(unloaded * TIMES_UNLOADED)
 }
