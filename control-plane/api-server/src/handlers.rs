@@ -4,7 +4,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers`.
 
-mod admission_chain;
+pub(crate) mod admission_chain;
 pub(crate) mod allocation;
 pub(crate) mod authorization;
 mod core;
@@ -17,7 +17,7 @@ mod settings;
 pub(crate) mod subresources;
 pub(crate) mod token_requests;
 pub(crate) mod verbs;
-mod virtual_resources;
+pub(crate) mod virtual_resources;
 pub(crate) mod work_estimator;
 mod write;
 

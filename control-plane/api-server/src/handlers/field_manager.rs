@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::endpoints::Context;
 use crate::registry::Resource;
-use crate::registry::types::FieldManager;
+use crate::registry::types::ManagerOptions;
 
 use crate::registry::manager_versions::{Conversions, ManagerVersions};
 
@@ -62,9 +62,9 @@ fn as_author<T>(
     cx: &Context,
     resource: &Resource,
     conversions: Option<&Conversions>,
-    act: impl FnOnce(&FieldManager<'_>) -> T,
+    act: impl FnOnce(&ManagerOptions<'_>) -> T,
 ) -> T {
-    act(&FieldManager {
+    act(&ManagerOptions {
         versions: conversions.map(|conversions| ManagerVersions {
             resource,
             conversions,

@@ -19,7 +19,6 @@ use crate::endpoints::{Context, Response, render, table};
 use crate::handlers::Core;
 use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
-use crate::storage::scope::Scope;
 use summary::{NodeStats, Usage};
 
 pub(crate) use scraper::{Scraper, Source};

@@ -42,8 +42,8 @@ impl RegistrySnapshot {
         let mut by_group: HashMap<String, HashMap<String, ByPlural>> = HashMap::new();
         for resource in resources {
             let kind = &resource.kind;
-            let crds = table.resource(&kind.group, &resource.version, &kind.plural);
-            let is_known = crds.is_some_and(|crds| Arc::ptr_eq(crds, kind));
+            let known = table.resource(&kind.group, &resource.version, &kind.plural);
+            let is_known = known.is_some_and(|known| Arc::ptr_eq(known, kind));
             if is_known || table.insert(kind.clone()).is_ok() {
                 let versions = by_group.entry(kind.group.to_string()).or_default();
                 let by_plural = versions.entry(resource.version.clone()).or_default();

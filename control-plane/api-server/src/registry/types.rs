@@ -28,7 +28,7 @@ pub(crate) enum Types {
 }
 
 /// Who writes, for the ownership of fields: a [`FieldManager`] that does not name the type.
-pub(crate) struct FieldManager<'a> {
+pub(crate) struct ManagerOptions<'a> {
     pub api_version: &'a str,
     pub manager: &'a str,
     pub subresource: &'a str,
@@ -113,7 +113,7 @@ impl Types {
     /// Conflicts unless `force`; a configuration that does not fit.
     pub fn apply(
         &self,
-        author: &FieldManager<'_>,
+        author: &ManagerOptions<'_>,
         live: Option<&Value>,
         config: &Value,
         force: bool,
@@ -141,7 +141,7 @@ impl Types {
     }
 
     /// A new or changed object with the owners of its fields brought up to date.
-    pub fn track(&self, author: &FieldManager<'_>, live: Option<&Value>, new: Value) -> Value {
+    pub fn track(&self, author: &ManagerOptions<'_>, live: Option<&Value>, new: Value) -> Value {
         match self {
             Self::BuiltIn(None, _) => new,
             Self::BuiltIn(Some(id), _) => update_managed_fields(&typed(author, *id), live, new),
@@ -153,7 +153,7 @@ impl Types {
     }
 }
 
-fn typed<'a, T: ObjectType>(author: &'a FieldManager<'a>, object_type: T) -> FieldManager<'a, T>
+fn typed<'a, T: ObjectType>(author: &'a ManagerOptions<'a>, object_type: T) -> FieldManager<'a, T>
 where
     ManagerVersions<'a>: Versions<T>,
 {

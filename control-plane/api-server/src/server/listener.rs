@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::endpoints::body::{IncomingBody, RequestBody, ResponseBody};
+use crate::endpoints::connection::ConnectionGuard;
 use crate::endpoints::{Request, compression};
 use crate::handlers::Core;
 use stalled::CutOffStalled;

@@ -28,8 +28,8 @@ fn key(address: IpAddr) -> Bytes {
     Bytes::from(format!("{PREFIX}{address}"))
 }
 
-/// The address that a Service has or asks for; none if it wants none.
-fn own(service: &Value) -> Option<Result<IpAddr, String>> {
+/// The address that a Service has or asks for, or the text that is no address; none if it wants none.
+fn own(service: &Value) -> Option<Result<IpAddr, &str>> {
     let text = match service.text(&["spec", "clusterIP"]) {
         "" => service
             .list(&["spec", "clusterIPs"])
@@ -40,7 +40,7 @@ fn own(service: &Value) -> Option<Result<IpAddr, String>> {
     };
     match text {
         "" | "None" => None,
-        text => Some(text.parse().map_err(|_| text.to_owned())),
+        text => Some(text.parse().map_err(|_| text)),
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) fn plan(
             address
         }
         // What is no address is refused by validation; this is for those who skip it.
-        Some(Err(text)) => return Err(refused(new, &text, "must be a valid IP address")),
+        Some(Err(text)) => return Err(refused(new, text, "must be a valid IP address")),
         None => free(core).ok_or_else(|| {
             Status::internal_error("failed to allocate a serviceIP: range is full")
         })?,

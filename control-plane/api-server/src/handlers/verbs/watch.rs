@@ -18,7 +18,7 @@ use crate::endpoints::websocket::{Messages, WebSocketClient};
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::registry::Resource;
-use crate::storage::scope::{ReadRevision, Scope};
+use crate::storage::scope::ReadRevision;
 
 /// How long a watch without `timeoutSeconds` lasts at least; at most twice that, so that not all end together.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);

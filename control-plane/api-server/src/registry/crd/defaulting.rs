@@ -33,7 +33,7 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
             && (converts || object.field("apiVersion").as_deref() == Some(&version.api_version))
     };
     let defaulting = Defaulting::new(version);
-    crd.cache.apply_defaults(|object| match is_meant(object) {
+    crd.cache.renew(|object| match is_meant(object) {
         true => defaulting.of(object),
         false => None,
     });

@@ -211,7 +211,7 @@ fn kind(spec: &Crd, version: &Version, stored: &Version, state: &str, prefix: &s
         generation: true,
         selectable_fields: version.selectable_fields.clone(),
         field_selector_errors: FieldSelectorErrors::NotSupported,
-        spec: Some(text(state)),
+        definition: Some(text(state)),
     }
 }
 

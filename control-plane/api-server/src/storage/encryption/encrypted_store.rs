@@ -131,7 +131,7 @@ impl EncryptedStore {
             if let Op::Put { key, value, .. } = op
                 && is_encrypted(key)
             {
-                *value = ring.encrypting().encrypt(key, value);
+                *value = ring.primary().encrypt(key, value);
             }
         }
         encrypted.compares.push(Compare::ModRevision {
@@ -190,7 +190,7 @@ fn internal(error: EncryptionError) -> StoreError {
     }
 }
 
-fn roots(path: &Path) -> Result<Vec<super::encrypting::AesGcmKey>, EncryptionError> {
+fn roots(path: &Path) -> Result<Vec<super::transformer::AesGcmKey>, EncryptionError> {
     root::read(path)?.ok_or_else(|| EncryptionError::RootMissing {
         path: path.to_owned(),
     })
@@ -221,7 +221,7 @@ async fn found(store: &dyn Store, root_path: &Path) -> Result<KeyRing, Encryptio
 async fn put_ring(
     store: &dyn Store,
     ring: &KeyRing,
-    roots: &[super::encrypting::AesGcmKey],
+    roots: &[super::transformer::AesGcmKey],
 ) -> Result<bool, EncryptionError> {
     let key = Bytes::from_static(RING_KEY.as_bytes());
     let txn = Txn {

@@ -34,7 +34,7 @@ impl KeyRing {
     }
 
     /// The key that encrypts.
-    pub(super) fn encrypting(&self) -> &AesGcmKey {
+    pub(super) fn primary(&self) -> &AesGcmKey {
         &self
             .keys
             .first()
@@ -56,7 +56,7 @@ impl KeyRing {
 
     /// Whether a stored value is as it would be written now.
     pub(super) fn is_current(&self, value: &[u8]) -> bool {
-        matches!(parts(value), Ok(Some((name, _))) if name == self.encrypting().name)
+        matches!(parts(value), Ok(Some((name, _))) if name == self.primary().name)
     }
 
     /// Whether values may still be encrypted under an older key.
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn keys_come_and_go_in_order() {
         let ring = KeyRing::first();
-        let old = ring.encrypting().encrypt(b"/a", b"x");
+        let old = ring.primary().encrypt(b"/a", b"x");
         assert!(ring.is_current(&old) && !ring.is_rotating());
         let ring = ring.with_new_key();
         assert_eq!(names(&ring), ["key2", "key1"]);

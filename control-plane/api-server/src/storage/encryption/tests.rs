@@ -239,7 +239,7 @@ async fn the_root_key_is_changed_by_its_file() {
 async fn an_unknown_key_is_an_error_and_not_an_absence() {
     let master = master().await;
     let foreign = KeyRing::first().with_new_key();
-    let value = foreign.encrypting().encrypt(SECRET.as_bytes(), b"{}");
+    let value = foreign.primary().encrypt(SECRET.as_bytes(), b"{}");
     let txn = Txn {
         then: vec![Op::Put {
             key: SECRET.into(),

@@ -13,7 +13,7 @@ pub(super) struct Fields(Vec<Rule>);
 /// All that a selector says of one field.
 #[derive(Clone, Debug)]
 struct Rule {
-    field_ref: FieldRef,
+    selected: SelectedField,
     /// The value must be this one. Of several the first is kept, and `contradicts` set.
     equal: Option<String>,
     contradicts: bool,
@@ -23,7 +23,7 @@ struct Rule {
 
 /// What is cheap to look up comes first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum FieldRef {
+enum SelectedField {
     Name,
     Namespace,
     Field {
@@ -39,17 +39,17 @@ impl Fields {
     pub fn new(kind: &Kind, selector: &FieldSelector) -> Result<Self, Status> {
         let mut rules: Vec<Rule> = Vec::new();
         for term in selector.terms() {
-            let field_ref = FieldRef::new(kind, &term.label)?;
-            let at = match rules.iter().position(|rule| rule.field_ref == field_ref) {
+            let selected = SelectedField::new(kind, &term.label)?;
+            let at = match rules.iter().position(|rule| rule.selected == selected) {
                 Some(at) => at,
                 None => {
-                    rules.push(Rule::new(field_ref));
+                    rules.push(Rule::new(selected));
                     rules.len() - 1
                 }
             };
             rules[at].add(term.equal, &term.value);
         }
-        rules.sort_by(|a, b| a.field_ref.cmp(&b.field_ref));
+        rules.sort_by(|a, b| a.selected.cmp(&b.selected));
         Ok(Self(rules))
     }
 
@@ -63,21 +63,23 @@ impl Fields {
 
     /// The name that objects must have, if one is asked for.
     pub fn name(&self) -> Option<&str> {
-        self.required(|field_ref| *field_ref == FieldRef::Name)
+        self.required(|selected| *selected == SelectedField::Name)
     }
 
     /// The value that `spec.nodeName` must have, if one is asked for.
     pub fn node(&self) -> Option<&str> {
-        self.required(|p| matches!(p, FieldRef::Field { label, .. } if label == "spec.nodeName"))
+        self.required(
+            |p| matches!(p, SelectedField::Field { label, .. } if label == "spec.nodeName"),
+        )
     }
 
-    fn required(&self, is: impl Fn(&Field) -> bool) -> Option<&str> {
-        let rule = self.0.iter().find(|rule| is(&rule.field_ref))?;
+    fn required(&self, is: impl Fn(&SelectedField) -> bool) -> Option<&str> {
+        let rule = self.0.iter().find(|rule| is(&rule.selected))?;
         rule.equal.as_deref()
     }
 }
 
-impl FieldRef {
+impl SelectedField {
     fn new(kind: &Kind, label: &str) -> Result<Self, Status> {
         let found = kind.selectable_field(label).map_err(Status::bad_request)?;
         Ok(match found {
@@ -93,9 +95,9 @@ impl FieldRef {
 }
 
 impl Rule {
-    fn new(field_ref: FieldRef) -> Self {
+    fn new(selected: SelectedField) -> Self {
         Self {
-            field_ref,
+            selected,
             equal: None,
             contradicts: false,
             unequal: BTreeSet::new(),
@@ -117,10 +119,10 @@ impl Rule {
         if self.contradicts {
             return false;
         }
-        match &self.field_ref {
-            FieldRef::Name => self.allows(object.name()),
-            FieldRef::Namespace => self.allows(object.namespace()),
-            FieldRef::Field { paths, absent, .. } => {
+        match &self.selected {
+            SelectedField::Name => self.allows(object.name()),
+            SelectedField::Namespace => self.allows(object.namespace()),
+            SelectedField::Field { paths, absent, .. } => {
                 let set = paths
                     .iter()
                     .find_map(|path| object.field(path).filter(|value| !value.is_empty()));
