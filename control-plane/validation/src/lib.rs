@@ -440,6 +440,10 @@ mod tests {
                 open.extend(folder.map(|file| file.expect("a file").path()));
                 continue;
             }
+            // This file names the functions without calling them.
+            if path.ends_with("lib.rs") {
+                continue;
+            }
             let text = std::fs::read_to_string(&path).expect("source text");
             for function in ["as_internal(", "internal_diff("] {
                 for call in text.split(function).skip(1) {
