@@ -29,7 +29,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// A snapshot leaves this much of its disk free: the store may share it.
 const SPARE_BYTES: u64 = 256 << 20;
 
-/// What a master tells of its snapshots.
+/// What a master reports about its snapshots.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
@@ -99,7 +99,7 @@ async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) ->
     store
         .read_index()
         .await
-        .context("this master has no majority")?;
+        .context("this master has no quorum")?;
     let (now, snapshot) = (Timestamp::now(), store.snapshot().await?);
     let (free, needed) = (
         aside(folder, Folder::prepare).await?,
@@ -107,7 +107,7 @@ async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) ->
     );
     ensure!(
         free >= needed,
-        "{} has {} MiB free, and {} MiB are needed: make room, or set --etcd-snapshot-dir",
+        "{} has {} MiB free, and {} MiB are needed: free up space, or set --etcd-snapshot-dir",
         folder.path.display(),
         free >> 20,
         needed >> 20
@@ -119,7 +119,7 @@ async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) ->
     aside(folder, move |folder| folder.prune(now)).await
 }
 
-/// The folder may be on a network, and slow.
+/// The directory may be on a network, and slow.
 async fn aside<T: Send + 'static>(
     folder: &Folder,
     work: impl FnOnce(&Folder) -> Result<T> + Send + 'static,

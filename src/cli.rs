@@ -49,69 +49,71 @@ pub struct Cli {
 pub enum Command {
     /// Install a master or a node on this machine as a systemd service, and start it.
     ///
-    /// The flags are saved in /etc/xebec. Run again, it adds flags to that configuration, and restarts the service only if
+    /// The flags are saved in /etc/xebec. Running it again adds flags to that configuration, and restarts the service only if
     /// something has changed.
     Install(install::InstallArgs),
-    /// Stop and remove the service, its containers and its network. Data stay unless --purge is given.
+    /// Stop and remove the service, its containers and its network. Data is kept unless --purge is given.
     Uninstall(install::UninstallArgs),
-    /// Name what this machine lacks, with a fix for each problem.
+    /// Run preflight checks on this machine, and print a fix for each problem.
     ///
-    /// It takes the flags of `xebec install`. Without a role it checks the installed one, or else for a first master.
+    /// Takes the flags of `xebec install`. Without a role it checks the installed role or, if none is installed, that of a first
+    /// master.
     Check(install::CheckArgs),
-    /// Change the version of the whole cluster, one machine at a time, or go back.
+    /// Upgrade the whole cluster, one machine at a time, or roll it back.
     ///
-    /// It reaches machines over SSH, tries the new version on all of them, and saves a snapshot. It stops when a health check fails;
-    /// a machine that does not get healthy goes back to its old version. Containers keep running.
+    /// Connects to the machines over SSH, checks that the new version runs on each, and saves a snapshot. Stops when a health check
+    /// fails; a machine that does not become healthy is rolled back. Containers keep running.
     Upgrade(upgrade::UpgradeArgs),
-    /// Run a master: datastore, API server, scheduler and controllers, and a node agent beside them.
+    /// Run a master (control-plane node): datastore, API server, scheduler, controllers and a node agent.
     ///
-    /// The first start makes the cluster's certificates and prints where the admin kubeconfig is. Everything lives under
-    /// --data-dir; the same command on the same directory continues where it stopped.
+    /// The first start generates the cluster's certificates and prints the path of the admin kubeconfig. All state is stored under
+    /// --data-dir; a restart with the same directory resumes the cluster.
     Server(Box<ServerArgs>),
     /// Run a worker: join a cluster with a token and run its pods.
     ///
-    /// `xebec token create` on a master prints the token. It is needed once; the node keeps its certificates under
-    /// --data-dir and renews them by itself.
+    /// `xebec token create` on a master prints the token. It is needed only once: the node stores its certificates under --data-dir
+    /// and renews them automatically.
     Agent(Box<AgentArgs>),
     /// Run the datastore alone, as a drop-in etcd: etcd's v3 API, etcd's flags, variables and configuration file.
     ///
-    /// Every flag may be given as etcd takes it, as a variable such as ETCD_DATA_DIR (flags win), or in etcd's configuration file.
-    /// Flags of etcd that are not listed here are taken and change nothing, or are refused with a reason.
+    /// Every flag can be given in etcd's syntax, as a variable such as ETCD_DATA_DIR (flags take precedence), or in etcd's
+    /// configuration file. etcd flags that are not listed here are either ignored or rejected with a reason.
     Store(Box<StoreArgs>),
-    /// Make, list and delete the tokens that nodes join with.
+    /// Create, list and delete join tokens.
     Token(TokenArgs),
     /// List, remove and promote masters.
     Member(MemberArgs),
-    /// Save, check and restore backups of the datastore.
+    /// Save, verify and restore snapshots of the datastore.
     Snapshot(snapshot::SnapshotArgs),
     /// Restore the cluster from a snapshot, reset it to this master, or rejoin it.
     ///
-    /// On an installed master each of them stops the service, acts, starts it and waits until it is ready. Any other master
-    /// must be stopped first. Volumes, token and snapshots stay; what is replaced is kept in DATA_DIR/server/replaced.
+    /// On an installed master each subcommand stops the service, does its work, starts the service and waits until it is ready. Any
+    /// other master must be stopped first. Volumes, token and snapshots are kept; replaced data is moved to
+    /// DATA_DIR/server/replaced.
     Cluster(recovery::RecoveryArgs),
-    /// Show and change the keys that encrypt Secrets in the datastore.
+    /// Show and rotate the keys that encrypt Secrets at rest.
     SecretsEncrypt(secrets_encrypt::SecretsEncryptArgs),
-    /// Show and change the cluster's CA, its service-account key and the masters' certificates.
+    /// Show and rotate the cluster's CA, its service-account key and the masters' certificates.
     Certificate(certificate::CertificateArgs),
     /// Show the cluster at a glance: API, nodes, certificates, and all problems with their fixes.
     Status(StatusArgs),
-    /// End the containers, mounts and network that a stopped server or agent has left running.
+    /// Remove the containers, mounts and network that a stopped server or agent has left running.
     Halt(install::HaltArgs),
-    /// Print a script that completes commands and flags in a shell.
+    /// Print a shell completion script.
     Completion { shell: clap_complete::Shell },
-    /// Write the man pages into a folder.
+    /// Write the man pages to a directory.
     #[command(hide = true)]
     Manual { folder: PathBuf },
     /// Serve the cluster DNS of a node. The node agent runs this.
     #[command(hide = true, name = node::CLUSTER_DNS_COMMAND)]
     ClusterDns {
-        /// The directory of the agent that it belongs to.
+        /// Data directory of the agent that runs this process.
         #[arg(long)]
         agent_dir: PathBuf,
-        /// Domain under which Services have their names.
+        /// DNS domain of the cluster.
         #[arg(long)]
         cluster_domain: String,
-        /// What is logged.
+        /// Log level or filter.
         #[arg(long)]
         log_level: tracing::level_filters::LevelFilter,
     },
@@ -121,10 +123,10 @@ pub enum Command {
 #[derive(Args, Debug, Clone)]
 #[command(args_override_self = true)]
 pub struct ServerArgs {
-    /// Where all state lives. A directory of another cluster is refused.
+    /// Directory for all state. A directory of another cluster is rejected.
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// YAML file with the same names as these flags, e.g. `https-port: 6443`. Flags on the command line win.
+    /// YAML file with the same names as these flags, e.g. `https-port: 6443`. Command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Address that the API listens on.
@@ -135,10 +137,11 @@ pub struct ServerArgs {
         help_heading = "Network"
     )]
     pub bind_address: IpAddr,
-    /// Address that others reach this master at [default: the bind address if it is set, or the address of the default route].
+    /// Address advertised to other masters, nodes and clients [default: the bind address if it is set, or the address of the
+    /// default route].
     #[arg(long, value_name = "IP", help_heading = "Network")]
     pub advertise_address: Option<IpAddr>,
-    /// Name of the Node object [default: the host's name].
+    /// Name of the Node object [default: the hostname].
     #[arg(long, value_name = "NAME", value_parser = host_name, help_heading = "Node")]
     pub node_name: Option<String>,
     /// Address of the node, its InternalIP [default: the advertise address].
@@ -152,7 +155,7 @@ pub struct ServerArgs {
         help_heading = "Network"
     )]
     pub https_port: u16,
-    /// Port for the store members of other masters; 0 for a master that no other can join.
+    /// Raft peer port of the store; with 0, no other master can join.
     #[arg(
         long,
         value_name = "PORT",
@@ -160,7 +163,7 @@ pub struct ServerArgs {
         help_heading = "Network"
     )]
     pub store_peer_port: u16,
-    /// Port of the store's etcd API, for clients with a certificate of its CA; 0 turns it off.
+    /// Port of the store's etcd API, for clients with a certificate from its CA; 0 disables it.
     #[arg(
         long,
         value_name = "PORT",
@@ -168,11 +171,11 @@ pub struct ServerArgs {
         help_heading = "Network"
     )]
     pub store_client_port: u16,
-    /// Join the cluster of this master as a further one; needs --token. Ignored once this master has joined.
+    /// URL of a master whose cluster to join as an additional master; requires --token. Ignored once this master has joined.
     #[arg(long, value_name = "https://HOST:6443", help_heading = "Cluster")]
     pub join: Option<String>,
-    /// Token to join with, from `xebec token create --role server`; or, after `xebec snapshot restore`, the server token
-    /// (DATA_DIR/server/token). Better given in the environment than here.
+    /// Join token, from `xebec token create --role server`; or, after `xebec snapshot restore`, the server token
+    /// (DATA_DIR/server/token). Prefer the environment variable to the flag.
     #[arg(
         long,
         env = "XEBEC_TOKEN",
@@ -180,32 +183,32 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub token: Option<String>,
-    /// Does what `xebec cluster reset` does to a stopped master, and ends.
+    /// Reset a stopped master as `xebec cluster reset` does, then exit.
     #[arg(long, help_heading = "Cluster")]
     pub cluster_reset: bool,
-    /// Addresses of pods; each node gets a /24 of it [default: the cluster's, or 10.42.0.0/16].
+    /// CIDR of pod IPs; each node gets a /24 of it [default: the cluster's, or 10.42.0.0/16].
     #[arg(long, value_name = "CIDR", help_heading = "Network")]
     pub cluster_cidr: Option<String>,
-    /// Addresses of Services [default: the cluster's, or 10.43.0.0/16].
+    /// CIDR of Service IPs [default: the cluster's, or 10.43.0.0/16].
     #[arg(long, value_name = "CIDR", help_heading = "Network")]
     pub service_cidr: Option<String>,
     /// Address of the cluster's DNS, inside the service CIDR [default: the cluster's, or 10.43.0.10].
     #[arg(long, value_name = "IP", help_heading = "Network")]
     pub cluster_dns: Option<IpAddr>,
-    /// Domain under which Services have their names [default: the cluster's, or cluster.local].
+    /// DNS domain of the cluster [default: the cluster's, or cluster.local].
     #[arg(long, value_name = "DOMAIN", value_parser = host_name, help_heading = "Network")]
     pub cluster_domain: Option<String>,
-    /// Another name or address that the API's certificate is valid for. May be repeated.
+    /// Additional host name or IP address (SAN) for the API server's certificate. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name, help_heading = "Network")]
     pub tls_san: Vec<String>,
     /// Also write the admin kubeconfig here (mode 600).
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub write_kubeconfig: Option<PathBuf>,
-    /// Run no node agent: this master runs no pods.
+    /// Do not run a node agent: this master runs no pods.
     #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,
-    /// A part of the cluster that is not wanted, and is removed where it is there: `local-storage` is the StorageClass `local`. Give the
-    /// same on all masters.
+    /// Disable a bundled component, and remove it if it is installed: `local-storage` is the StorageClass `local`. Use the same
+    /// value on all masters.
     #[arg(
         long,
         value_enum,
@@ -214,8 +217,8 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub disable: Vec<Component>,
-    /// Which controllers run while this master leads, with kube-controller-manager's names: `*` for all, NAME for one, -NAME to
-    /// leave one out, e.g. `*,-node-ipam-controller`. Give the same on all masters.
+    /// Controllers to run, by kube-controller-manager's names: `*` for all, NAME to enable one, -NAME to disable one, e.g.
+    /// `*,-node-ipam-controller`. Use the same value on all masters.
     #[arg(
         long,
         value_name = "NAMES",
@@ -224,8 +227,8 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub controllers: ControllerList,
-    /// Configuration of the scheduler (KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1): profiles, plugins and their
-    /// settings. Give the same on all masters.
+    /// Scheduler configuration file (KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1): profiles, plugins and their
+    /// arguments. Use the same file on all masters.
     #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]
     pub scheduler_config: Option<SchedulerConfiguration>,
     #[command(flatten, next_help_heading = "Audit log")]
@@ -252,19 +255,19 @@ pub enum Component {
 #[derive(Args, Debug, Clone)]
 #[command(args_override_self = true)]
 pub struct AgentArgs {
-    /// Any master of the cluster.
+    /// URL of any master of the cluster.
     #[arg(long, value_name = "https://HOST:6443")]
     pub server: String,
-    /// The token to join with; not needed again once the node has joined. Better given in the environment than here.
+    /// Join token; not needed once the node has joined. Prefer the environment variable to the flag.
     #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// Where all state lives.
+    /// Directory for all state.
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// YAML file with the same names as these flags, e.g. `node-name: edge-1`. Flags on the command line win.
+    /// YAML file with the same names as these flags, e.g. `node-name: edge-1`. Command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Name of the Node object [default: the host's name].
+    /// Name of the Node object [default: the hostname].
     #[arg(long, value_name = "NAME", value_parser = host_name)]
     pub node_name: Option<String>,
     /// Address of the node, its InternalIP [default: the address of the default route].
@@ -287,21 +290,21 @@ pub struct TokenArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum TokenCommand {
-    /// Make a token and print it. It is a secret: whoever has it can join.
+    /// Create a token and print it. Keep it secret: anyone who has it can join.
     Create {
-        /// Who may join with it.
+        /// Role that the token can join as.
         #[arg(long, value_enum, default_value_t = TokenRole::Agent)]
         role: TokenRole,
-        /// How long it is valid, e.g. 30m, 24h; 0 for ever.
+        /// How long the token is valid, e.g. 30m, 24h; 0 never expires.
         #[arg(long, value_name = "TIME", default_value = "24h")]
         ttl: String,
-        /// What it is for, shown by `xebec token list`.
+        /// Description, shown by `xebec token list`.
         #[arg(long, default_value = "")]
         description: String,
     },
     /// List the tokens, without their secrets.
     List,
-    /// Delete a token, so that nobody can join with it any more. Nodes that have joined stay.
+    /// Delete a token. Nodes that have already joined are not affected.
     Delete {
         /// The token, or the six characters of its id.
         token: String,
@@ -319,16 +322,16 @@ pub struct MemberArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum MemberCommand {
-    /// List the masters: who leads, who votes, where they are.
+    /// List the masters with their roles (leader, voter, learner) and addresses.
     List,
-    /// Remove a master for good, running or lost. Its process ends; the others go on.
+    /// Permanently remove a master, running or lost. Its process exits.
     Remove {
-        /// Its id or name.
+        /// ID or name of the master.
         member: String,
     },
-    /// Promote a non-voting master. One that joins is promoted automatically once it has caught up.
+    /// Promote a learner to a voting member. A joining master is promoted automatically once it has caught up.
     Promote {
-        /// Its id or name.
+        /// ID or name of the master.
         member: String,
     },
 }
@@ -363,16 +366,16 @@ pub struct StoreArgs {
     /// Name of this member.
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// Where the data lives [default: NAME.etcd].
+    /// Data directory [default: NAME.etcd].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// YAML file with the same names as these flags. Flags on the command line and ETCD_… variables win.
+    /// YAML file with the same names as these flags. Command-line flags and ETCD_… variables take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// etcd's configuration file, in its own form. As in etcd, flags and variables count for nothing then.
+    /// Configuration file in etcd's format. As in etcd, flags and variables are then ignored.
     #[arg(long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
-    /// URLs that clients connect to.
+    /// URLs to listen on for clients.
     #[arg(
         long,
         value_name = "URLS",
@@ -380,7 +383,7 @@ pub struct StoreArgs {
         default_value = "http://localhost:2379"
     )]
     pub listen_client_urls: Vec<String>,
-    /// URLs that clients are told.
+    /// Client URLs to advertise.
     #[arg(
         long,
         value_name = "URLS",
@@ -392,16 +395,16 @@ pub struct StoreArgs {
     pub state: state::StateArgs,
     #[command(flatten)]
     pub peers: peers::PeerArgs,
-    /// Certificate of the client URLs.
+    /// TLS certificate for the client URLs.
     #[arg(long, value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key of --cert-file.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// CA of clients' certificates: clients without one are refused.
+    /// CA for client certificates; clients without a valid certificate are rejected.
     #[arg(long, value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Refuse clients without a certificate of that CA, as they are anyway.
+    /// Require client certificates; implied by --trusted-ca-file.
     #[arg(
         long,
         value_name = "BOOL",
@@ -413,19 +416,19 @@ pub struct StoreArgs {
         default_missing_value = "true"
     )]
     pub client_cert_auth: bool,
-    /// Further URLs that serve metrics and health only.
+    /// Additional URLs that serve only metrics and health.
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub listen_metrics_urls: Vec<String>,
-    /// Largest write request, bytes.
+    /// Maximum size of a write request, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = raft_store::limits::MAX_REQUEST_BYTES)]
     pub max_request_bytes: usize,
-    /// Most operations in a transaction.
+    /// Maximum number of operations in a transaction.
     #[arg(long, value_name = "NUMBER", default_value_t = raft_store::limits::MAX_TXN_OPS)]
     pub max_txn_ops: usize,
-    /// Most streams that a client's connection may have open at a time.
+    /// Maximum number of concurrent streams per client connection.
     #[arg(long, value_name = "NUMBER", default_value_t = etcd_api::limits::MAX_STREAMS)]
     pub max_concurrent_streams: u32,
-    /// How often idle watchers that asked for it are told the revision.
+    /// Interval between progress notifications to idle watchers that requested them.
     #[arg(
         long,
         visible_alias = "experimental-watch-progress-notify-interval",
@@ -433,23 +436,23 @@ pub struct StoreArgs {
         default_value = "10m"
     )]
     pub watch_progress_notify_interval: String,
-    /// What is to be said about flags that only etcd has a use for.
+    /// Notices about etcd flags that have no effect here.
     #[arg(skip)]
-    pub heard: etcd_line::Heard,
+    pub notices: etcd_line::FlagNotices,
     #[command(flatten, next_help_heading = "Logging")]
     pub log: LogArgs,
 }
 
 /// Reads the file at once, so that what is wrong with it is said before anything starts.
-fn scheduler_configuration(file: &str) -> Result<SchedulerConfiguration, String> {
-    let text = text_file::read(file).map_err(|error| error.to_string())?;
-    SchedulerConfiguration::parse(&text).map_err(|error| error.to_string())
+fn scheduler_configuration(file: &str) -> anyhow::Result<SchedulerConfiguration> {
+    let text = text_file::read(file)?;
+    Ok(SchedulerConfiguration::parse(&text)?)
 }
 
 /// A name or address that a certificate can hold.
 fn host_name(text: &str) -> Result<String, &'static str> {
     match text.trim() {
-        name if name.contains('/') => Err("give the name or address alone, not a URL"),
+        name if name.contains('/') => Err("expected a host name or IP address, not a URL"),
         name if name.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(name.to_owned()),
         _ => Err(
             "a host name has no spaces and only ASCII letters; write others as Punycode (xn--…)",
@@ -458,18 +461,18 @@ fn host_name(text: &str) -> Result<String, &'static str> {
 }
 
 /// A truth value as Go reads it.
-fn boolean(text: &str) -> Result<bool, String> {
+fn boolean(text: &str) -> anyhow::Result<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("{text:?} is neither true nor false")),
+        _ => anyhow::bail!("{text:?} is neither true nor false"),
     }
 }
 
 /// Flags that concern what is written to standard error.
 #[derive(Args, Debug, Clone)]
 pub struct LogArgs {
-    /// What is logged: error, warn, info, debug, trace, or a filter such as `info,raft_store=debug`.
+    /// Log level: error, warn, info, debug, trace, or a filter such as `info,raft_store=debug`.
     #[arg(
         long,
         value_name = "FILTER",
@@ -478,7 +481,7 @@ pub struct LogArgs {
         value_parser = log_level
     )]
     pub log_level: String,
-    /// How it is written.
+    /// Log format.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
 }
@@ -491,13 +494,13 @@ pub enum LogFormat {
 }
 
 /// A level or a filter. What etcd has above errors ends the process here, and is logged as an error.
-fn log_level(text: &str) -> Result<String, String> {
+fn log_level(text: &str) -> anyhow::Result<String> {
     match text.to_lowercase().as_str() {
         "warning" => Ok("warn".to_owned()),
         "fatal" | "panic" | "dpanic" => Ok("error".to_owned()),
         level @ ("error" | "warn" | "info" | "debug" | "trace" | "off") => Ok(level.to_owned()),
         _ if text.contains(['=', ',', '[']) => Ok(text.to_owned()),
-        _ => Err("neither a level nor a filter such as info,raft_store=debug".to_owned()),
+        _ => anyhow::bail!("expected a log level, or a filter such as info,raft_store=debug"),
     }
 }
 
@@ -506,14 +509,14 @@ fn log_level(text: &str) -> Result<String, String> {
 pub struct StatusArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Print nothing but errors; exit with 0 only if this is ready. Without it, any problem of a master or node is a failure.
+    /// Print only errors, and exit with 0 only if this is ready. Without this flag, any problem of a master or node is a failure.
     #[arg(long, value_enum, value_name = "WHAT")]
     pub check: Option<Check>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Check {
-    /// The API answers `/readyz`.
+    /// The API server passes `/readyz`.
     Api,
     /// At least one node is Ready.
     Node,

@@ -14,14 +14,14 @@ const WHOLE_LISTS: [&str; 3] = ["allowed-unsafe-sysctls", "controllers", "evicti
 
 /// What a file says, as flags of `command`.
 pub fn flags(file: &Path, command: &Command) -> Result<Vec<String>> {
-    flags_of(read(file, command)?, command).with_context(|| place(file))
+    flags_of(read(file, command)?, command).with_context(|| in_file(file))
 }
 
 /// The names and values of a file.
 pub fn read(file: &Path, command: &Command) -> Result<Map<String, Value>> {
     let text = text_file::read(file)
         .with_context(|| format!("cannot read the configuration file {}", file.display()))?;
-    parse(&text, command).with_context(|| place(file))
+    parse(&text, command).with_context(|| in_file(file))
 }
 
 /// A file with these entries. JSON's values are YAML's, and its quotes keep text text.
@@ -37,7 +37,7 @@ pub fn render(command: &str, entries: &Map<String, Value>) -> String {
     text
 }
 
-fn place(file: &Path) -> String {
+fn in_file(file: &Path) -> String {
     format!("in the configuration file {}", file.display())
 }
 

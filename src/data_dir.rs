@@ -9,11 +9,11 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::version::{self, Version};
 
-/// The folders that Xebec makes in a data directory.
+/// The directories that Xebec makes in a data directory.
 const PARTS: [&str; 2] = ["server", "agent"];
 const VERSION: &str = "version";
 /// A process that was killed has ended within this.
-const END_LIMIT: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refuses data of a version that is too far ahead of this program's.
 pub fn check(data_dir: &Path) -> Result<()> {
@@ -39,7 +39,7 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
         .with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Makes a part's folder and records this version in it. The directory counts as used while the answer is open.
+/// Makes a part's directory and records this version in it. The directory counts as used while the response is open.
 pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let folder = data_dir.join(part);
     atomic_file::private_folder(&folder)?;
@@ -51,19 +51,19 @@ pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let version = format!("{}\n", version::own());
     match atomic_file::write(&folder.join(VERSION), version, 0o600) {
         Err(error) if error.source.kind() == ErrorKind::StorageFull => {
-            tracing::warn!(%error, "the disk is full: the version is recorded at the next start");
+            tracing::warn!(%error, "the disk is full: the data directory's version will be recorded at the next start");
         }
         written => written?,
     }
     Ok(used)
 }
 
-/// Keeps servers and agents out while the answer is open; an error if one runs there.
+/// Keeps servers and agents out while the response is open; an error if one runs there.
 pub fn seize(data_dir: &Path) -> Result<File> {
     let name = data_dir.display();
     let directory = File::open(data_dir).with_context(|| format!("cannot open {name}"))?;
     let (sender, seized) = std::sync::mpsc::channel();
     std::thread::spawn(move || sender.send(directory.lock().map(|()| directory)));
-    let seized = seized.recv_timeout(END_LIMIT);
+    let seized = seized.recv_timeout(EXIT_TIMEOUT);
     Ok(seized.map_err(|_| anyhow!("a server or agent still runs on {name}: stop it first"))??)
 }

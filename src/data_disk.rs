@@ -12,7 +12,7 @@ use health::Health;
 use crate::service::Service;
 
 const POLL: Duration = Duration::from_secs(1);
-/// Where local volumes lie, below the data directory; often a link to a second disk.
+/// Where local volumes are, below the data directory; often a link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
 /// A restore or a join that was interrupted leaves one of these and no store; the next start completes it.
 const UNDER_WAY: [&str; 2] = ["server/staging/plan.json", "server/joined.json"];
@@ -35,7 +35,7 @@ impl Missing {
         match self {
             Self::LinkTarget { .. } => "mount its disk, or correct the link".to_owned(),
             Self::Data { record, .. } => format!(
-                "mount its disk; if the data are lost, restore a snapshot, or remove {} to start without them",
+                "mount its disk; if the data is lost, restore a snapshot, or remove {} to start without it",
                 record.display()
             ),
         }
@@ -101,7 +101,7 @@ impl DataDisk {
             let error = health::describe(&error);
             tracing::warn!(
                 error,
-                "an empty data directory would be taken for a first start"
+                "an empty data directory would be mistaken for a first start"
             );
         }
     }

@@ -1,4 +1,6 @@
 //! The embedded datastore, behind the trait that the control plane knows.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3`.
 
 mod essential;
 
@@ -54,7 +56,7 @@ pub fn fence_of_term(term: u64) -> Bytes {
 fn parse_fence(fence: &[u8]) -> Result<store::Fence, StoreError> {
     let term = fence
         .try_into()
-        .map_err(|_| StoreError::Internal("a fence of an unknown form".into()))?;
+        .map_err(|_| StoreError::Internal("malformed fencing token".into()))?;
     Ok(store::Fence::term(u64::from_be_bytes(term)))
 }
 
@@ -167,8 +169,8 @@ async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
         failure: txn.otherwise.into_iter().map(operation).collect(),
         fence: txn.fence.as_deref().map(parse_fence).transpose()?,
     };
-    let answer = member.txn(request).await.map_err(error)?;
-    let gets = answer
+    let reply = member.txn(request).await.map_err(error)?;
+    let gets = reply
         .responses
         .into_iter()
         .filter_map(|response| match response {
@@ -176,8 +178,8 @@ async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
             _ => None,
         });
     Ok(TxnResult {
-        succeeded: answer.succeeded,
-        revision: revision(answer.revision),
+        succeeded: reply.succeeded,
+        revision: revision(reply.revision),
         gets: gets.collect(),
     })
 }
@@ -206,7 +208,7 @@ impl StoreWatch for EmbeddedWatch {
 impl Store for EmbeddedStore {
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError> {
         let range = store::KeyRange::single(Bytes::copy_from_slice(key));
-        let answer = self
+        let reply = self
             .store
             .range(store::RangeRequest {
                 range,
@@ -215,8 +217,8 @@ impl Store for EmbeddedStore {
             .await
             .map_err(error)?;
         Ok((
-            answer.kvs.into_iter().next().map(entry),
-            revision(answer.revision),
+            reply.kvs.into_iter().next().map(entry),
+            revision(reply.revision),
         ))
     }
 
@@ -232,12 +234,12 @@ impl Store for EmbeddedStore {
             revision: to_signed(at),
             ..Default::default()
         };
-        let answer = self.store.range(request).await.map_err(error)?;
+        let reply = self.store.range(request).await.map_err(error)?;
         Ok(RangeResult {
-            entries: answer.kvs.into_iter().map(entry).collect(),
-            more: answer.more,
-            count: u64::try_from(answer.count).unwrap_or(0),
-            revision: revision(answer.revision),
+            entries: reply.kvs.into_iter().map(entry).collect(),
+            more: reply.more,
+            count: u64::try_from(reply.count).unwrap_or(0),
+            revision: revision(reply.revision),
         })
     }
 

@@ -48,12 +48,12 @@ pub fn serve(
         let socket = async {
             loop {
                 let Err(error) = accept(&data_dir, &report).await;
-                tracing::debug!(%error, "the health socket is opened again");
+                tracing::debug!(%error, "the health socket failed; reopening it");
                 sleep(RETRY).await;
             }
         };
         let parts = [&master, &node].map(|part| part.clone().unwrap_or_default());
-        tokio::join!(socket, tell_systemd(&parts));
+        tokio::join!(socket, report_to_systemd(&parts));
     }))
 }
 
@@ -87,7 +87,7 @@ async fn accept(
     }
 }
 
-async fn tell_systemd([master, node]: &[Health; 2]) {
+async fn report_to_systemd([master, node]: &[Health; 2]) {
     loop {
         let known = [master.problems(), node.problems()];
         let lines: Vec<_> = known.iter().flatten().map(Problem::to_string).collect();

@@ -1,5 +1,7 @@
 //! The token that nodes join with: `K10HASH::ID.SECRET`. The hash says which cluster to trust, the rest is a bootstrap
 //! token as every Kubernetes knows it. k3s writes its tokens in the same form.
+//!
+//! Upstream: `staging/src/k8s.io/cluster-bootstrap/token`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_told_why() {
+    fn an_invalid_token_gets_a_reason() {
         let check = |text: &str, expect: &str| {
             let error = text.parse::<JoinToken>().err().expect("no token");
             assert!(format!("{error:#}").contains(expect), "{text}: {error:#}");

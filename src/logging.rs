@@ -7,7 +7,7 @@ use crate::cli::{LogArgs, LogFormat};
 
 /// Installs the process's only subscriber.
 pub fn init(args: &LogArgs) -> Result<()> {
-    // openraft tells developers every step at `info`; who wants to know names it.
+    // openraft logs every step at `info`; name it in the filter to see that.
     let quiet = if args.log_level.contains("openraft") {
         ""
     } else {
@@ -16,8 +16,13 @@ pub fn init(args: &LogArgs) -> Result<()> {
     // kube logs every failed request, which its caller reports, and every unverified read of `cluster-info`, which is then
     // checked against the hash of the CA.
     let kube = "kube_client::client::tls=error,kube_client::client::builder=off,";
-    let filter = EnvFilter::try_new(format!("{quiet}{kube}{}", args.log_level))
-        .with_context(|| format!("--log-level: {} is no level and no filter", args.log_level))?;
+    let filter =
+        EnvFilter::try_new(format!("{quiet}{kube}{}", args.log_level)).with_context(|| {
+            format!(
+                "--log-level: {} is neither a level nor a filter",
+                args.log_level
+            )
+        })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);

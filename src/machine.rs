@@ -10,8 +10,8 @@ pub use address::{address_changed, wait_for_address, wait_until_assigned};
 
 /// The host's name in the form that node names have.
 pub fn node_name() -> Result<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .context("cannot read the host's name")?;
+    let name =
+        std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
     Ok(name.trim().to_lowercase())
 }
 
@@ -23,7 +23,7 @@ pub fn default_address() -> Result<IpAddr> {
         socket.local_addr()
     });
     address.map(|address| address.ip()).ok().or_else(only_address).context(
-        "this machine has no default route, so its address is not known: name it with --advertise-address, on a node with --node-ip",
+        "this machine has no default route, so its address is unknown: set --advertise-address on a master, --node-ip on a node",
     )
 }
 
@@ -55,7 +55,7 @@ fn addresses() -> impl Iterator<Item = (String, IpAddr)> {
     })
 }
 
-/// The address that a master tells others, by its flags.
+/// The address that a master advertises, by its flags.
 pub fn advertised(given: Option<IpAddr>, bound: IpAddr) -> Result<IpAddr> {
     fixed_address(given, bound).map_or_else(default_address, Ok)
 }

@@ -1,37 +1,44 @@
 //! What makes a server one of several masters: its member of the store, how it joins, and how masters are listed and removed.
 //!
 //! It connects the store's membership with the cluster's certificates and the API; the rules of either are theirs.
+//!
+//! A new master finds the cluster by the hash in its token and calls `POST /xebec/masters`. It receives the files that all masters
+//! share (`bundle`), encrypted with the token's secret; its member starts as a learner and votes once it has caught up. The store
+//! holds the same files, encrypted with the server token (`stored_keys`); a CA rotation replaces them there (`certificates`, ADR
+//! 0033). Each master keeps a heartbeat under a lease (`heartbeat`), from which the leader writes the endpoints of
+//! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former
+//! masters.
 
 mod bundle;
 mod certificates;
 mod disk;
+mod encryption;
 mod endpoint;
+mod fencing;
+mod heartbeat;
 mod join;
-mod kept;
-mod left_out;
-mod life;
 mod member;
 mod node_name;
 mod rejoin;
 mod reset;
-mod seal;
 mod server_token;
 mod settings;
 mod staging;
+mod stored_keys;
 mod versions;
 
 pub use bundle::complete as complete_take_over;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use disk::monitor as monitor_disk;
 pub use endpoint::Masters;
+pub use fencing::{Fenced, notify_of_reset, successor};
+pub use heartbeat::{keep_heartbeat, keep_watching as watch_heartbeats};
 pub use join::begin;
-pub use kept::{adopt, follow as follow_keys, keep_bundle};
-pub use left_out::{LeftOut, present_reset, successor};
-pub use life::{follow as follow_signs, keep_sign};
 pub use member::{Member, await_majority, ended, open, reset, warn_about_two};
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};
 pub use settings::ClusterSettings;
+pub use stored_keys::{adopt, keep_bundle, keep_watching as watch_keys};
 pub use versions::Versions;
 
 /// The path under which masters join, are listed and removed.

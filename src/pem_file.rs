@@ -10,25 +10,25 @@ use rustls::sign::CertifiedKey;
 use rustls::{Error, RootCertStore};
 
 /// A flag's name and the file that it names.
-pub type Named<'a> = (&'a str, &'a Path);
+pub type FlagFile<'a> = (&'a str, &'a Path);
 
-fn read((flag, path): Named<'_>) -> Result<String> {
+fn read((flag, path): FlagFile<'_>) -> Result<String> {
     text_file::read(path)
         .with_context(|| format!("--{flag}: cannot read {} as PEM", path.display()))
 }
 
-fn chain((flag, path): Named<'_>, text: &str) -> Result<Vec<CertificateDer<'static>>> {
+fn chain((flag, path): FlagFile<'_>, text: &str) -> Result<Vec<CertificateDer<'static>>> {
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(chain) if !chain.is_empty() => Ok(chain),
         _ => bail!(
-            "--{flag}: {} holds no whole certificate; one begins with -----BEGIN CERTIFICATE-----",
+            "--{flag}: {} contains no complete certificate; one begins with -----BEGIN CERTIFICATE-----",
             path.display()
         ),
     }
 }
 
 /// The text of a file of CAs.
-pub fn authorities(file: Named<'_>) -> Result<String> {
+pub fn authorities(file: FlagFile<'_>) -> Result<String> {
     let text = read(file)?;
     let (_, damaged) = RootCertStore::empty().add_parsable_certificates(chain(file, &text)?);
     ensure!(
@@ -41,20 +41,21 @@ pub fn authorities(file: Named<'_>) -> Result<String> {
 }
 
 /// The texts of a certificate and of its key.
-pub fn identity(certificate: Named<'_>, key: Named<'_>) -> Result<(String, String)> {
+pub fn identity(certificate: FlagFile<'_>, key: FlagFile<'_>) -> Result<(String, String)> {
     let texts = (read(certificate)?, read(key)?);
     let chain = chain(certificate, &texts.0)?;
-    let wrong = |(flag, path): Named<'_>, why: &str| anyhow!("--{flag}: {} {why}", path.display());
+    let wrong =
+        |(flag, path): FlagFile<'_>, why: &str| anyhow!("--{flag}: {} {why}", path.display());
     ParsedCertificate::try_from(&chain[0]).map_err(|_| {
         wrong(
             certificate,
-            "is damaged, or no certificate of X.509 version 3",
+            "is damaged, or not an X.509 version 3 certificate",
         )
     })?;
     let secret = PrivateKeyDer::from_pem_slice(texts.1.as_bytes()).map_err(|_| {
         match texts.1.contains("ENCRYPTED") {
             true => wrong(key, "has a password: remove it with `openssl pkey`"),
-            false => wrong(key, "holds no private key"),
+            false => wrong(key, "contains no private key"),
         }
     })?;
     match CertifiedKey::from_der(
@@ -69,7 +70,7 @@ pub fn identity(certificate: Named<'_>, key: Named<'_>) -> Result<(String, Strin
         )),
         Err(_) => Err(wrong(
             key,
-            "is no key of RSA (2048 bits or more), ECDSA or Ed25519",
+            "is not an RSA (2048 bits or more), ECDSA or Ed25519 key",
         )),
     }
 }

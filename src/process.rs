@@ -61,18 +61,18 @@ pub fn notify_status(status: &str) {
     notify(&[sd_notify::NotifyState::Status(status)]);
 }
 
-/// Tells systemd (if it started us) that the service is up.
+/// Notifies systemd (if it started us) that the service is up.
 pub fn notify_ready() {
     notify(&[sd_notify::NotifyState::Ready]);
 }
 
-/// Tells systemd that a stop is under way.
+/// Notifies systemd that the service is stopping.
 pub fn notify_stopping() {
     notify(&[sd_notify::NotifyState::Stopping]);
 }
 
 fn notify(state: &[sd_notify::NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!(%error, "systemd was not told");
+        tracing::debug!(%error, "failed to notify systemd");
     }
 }

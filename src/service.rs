@@ -114,7 +114,7 @@ impl Service {
 
     /// The end of what it has logged.
     pub fn log(self) -> String {
-        // By its name: the unit's log is full of systemd's remarks on containers that keep running.
+        // By its name: the unit's log is full of systemd's messages about containers that keep running.
         let arguments = [
             "--identifier=xebec",
             "--lines=8",

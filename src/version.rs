@@ -32,8 +32,8 @@ pub fn check_step(from: &Version, to: &Version) -> Result<()> {
     let (major, minor) = between.unwrap_or_default();
     ensure!(
         between.is_none(),
-        "{from} cannot change to {to} in one step: a running cluster, and the way back, go one minor version at a time; \
-         go to {major}.{minor} first"
+        "{from} cannot change to {to} in one step: upgrades of a running cluster and rollbacks go one minor version at a time; go \
+         to {major}.{minor} first"
     );
     Ok(())
 }
@@ -74,9 +74,9 @@ mod tests {
             ("0.5.0", "0.2.0", Some("0.4 first")),
             ("0.9.0", "1.1.0", Some("1.0 first")),
         ] {
-            let refusal = check_step(&from.parse().unwrap(), &to.parse().unwrap()).err();
-            let refusal = refusal.map(|error| error.to_string());
-            let advice = refusal
+            let rejection = check_step(&from.parse().unwrap(), &to.parse().unwrap()).err();
+            let rejection = rejection.map(|error| error.to_string());
+            let advice = rejection
                 .as_deref()
                 .and_then(|text| text.rsplit("go to ").next());
             assert_eq!(advice, first, "{from} to {to}");

@@ -1,4 +1,6 @@
 //! An APIService for each group that the API server serves itself: `kubectl get apiservices` shows them as `Local`.
+//!
+//! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/controllers/autoregister`.
 
 use api_client::Client;
 use api_machinery::Status;
@@ -41,9 +43,9 @@ const LOCAL: [(&str, &str, i32, i32); 21] = [
 /// Makes the objects that are missing. What cannot be written is logged: only tools that look miss it.
 pub async fn ensure(client: Client) {
     let ensured = LOCAL.map(|row| ensure_one(&client, row));
-    for answer in futures::future::join_all(ensured).await {
-        if let Err(status) = answer {
-            tracing::warn!(%status, "an APIService was not written");
+    for response in futures::future::join_all(ensured).await {
+        if let Err(status) = response {
+            tracing::warn!(%status, "failed to write a local APIService");
         }
     }
 }
@@ -64,7 +66,7 @@ async fn ensure_one(client: &Client, row: (&str, &str, i32, i32)) -> Result<(), 
         Err(status) if status.is_not_found() => match client.create(None, &wanted).await {
             // Another master was faster.
             Err(status) if status.is_already_exists() => return Ok(()),
-            answer => answer?,
+            response => response?,
         },
         Err(status) => return Err(status),
     };

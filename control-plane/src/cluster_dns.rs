@@ -1,4 +1,6 @@
-//! The Service `kube-system/kube-dns`: how tools and pods find the cluster's DNS, which every node agent answers itself.
+//! The Service `kube-system/kube-dns`: how tools and pods find the cluster's DNS, which every node agent serves itself.
+//!
+//! Upstream: `cmd/kubeadm/app/phases/addons/dns`.
 
 use std::net::IpAddr;
 
@@ -18,12 +20,12 @@ const NAME: &str = "kube-dns";
 pub async fn ensure(client: &Client, address: IpAddr) -> Result<(), Status> {
     match client.get::<Service>(Some(NAMESPACE), NAME).await {
         Err(status) if status.is_not_found() => {}
-        answer => return answer.map(drop),
+        response => return response.map(drop),
     }
     match client.create(Some(NAMESPACE), &service(address)).await {
         // Another master was faster.
         Err(status) if status.is_already_exists() => Ok(()),
-        answer => answer.map(drop),
+        response => response.map(drop),
     }
 }
 

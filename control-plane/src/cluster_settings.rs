@@ -30,7 +30,7 @@ pub async fn ensure(
         {
             // Another master was faster.
             Err(status) if status.is_already_exists() => Ok(()),
-            answer => answer.map(drop),
+            response => response.map(drop),
         },
         Err(status) => Err(status),
     }
@@ -42,9 +42,9 @@ fn settings(config: &ControlPlaneConfig, ca_pem: &str) -> ConfigMap {
         ("service-cidr", config.service_cidr.clone()),
         ("cluster-dns", config.cluster_dns.to_string()),
         ("cluster-domain", config.cluster_domain.clone()),
-        // By its change an agent tells a Node that a restore has lost from one that was deleted.
+        // When it changes, an agent can distinguish a Node that a restore has lost from one that was deleted.
         ("store-cluster-id", format!("{:x}", config.store_cluster_id)),
-        // Agents follow it when it is changed.
+        // Agents pick up changes to it.
         ("cluster-ca", ca_pem.to_owned()),
     ];
     ConfigMap {

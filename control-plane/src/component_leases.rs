@@ -1,18 +1,19 @@
 //! The Lease objects by which tools see who schedules and who controls, as upstream's components write them.
 //!
-//! They follow leadership and never decide it: that is the store's affair. It must not know how leadership is won.
+//! They mirror leadership and never decide it: the store does. It must not know how leadership is won.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/leaderelection`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Backend, Client, User, is_not_found};
+use api_machinery::Status;
 use bytes::Bytes;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
-
-use api_machinery::Status;
 
 const NAMESPACE: &str = "kube-system";
 /// How long a renewal holds, in seconds: upstream's `--leader-elect-lease-duration`.
@@ -46,7 +47,7 @@ async fn keep_one(client: Client, name: &str, identity: &str) {
     loop {
         ticks.tick().await;
         if let Err(status) = renew(&client, name, identity).await {
-            tracing::info!(%status, lease = name, "the lease was not renewed");
+            tracing::info!(%status, lease = name, "failed to renew the leader election Lease");
         }
     }
 }

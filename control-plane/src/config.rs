@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api_server::{AuditConfig, DefaultTolerations};
+use admission::DefaultTolerations;
+use api_server::AuditConfig;
 use controllers::{AutoscalingOptions, ControllerList};
 use health::Health;
 
@@ -31,7 +32,7 @@ pub struct ControlPlaneConfig {
     pub tls_sans: Vec<String>,
     /// The audit log; none without it.
     pub audit: Option<AuditConfig>,
-    /// A second place for the admin kubeconfig.
+    /// An additional path for the admin kubeconfig.
     pub write_kubeconfig: Option<PathBuf>,
     /// Which controllers run where this master leads.
     pub controllers: ControllerList,
@@ -39,7 +40,7 @@ pub struct ControlPlaneConfig {
     pub scheduler: scheduler::Configuration,
     /// Whether claims get disks of the nodes without anything being installed.
     pub local_storage: bool,
-    /// How horizontal autoscalers are followed.
+    /// Settings of the HorizontalPodAutoscaler controller.
     pub autoscaling: AutoscalingOptions,
     /// How long a node may be silent before it counts as unreachable.
     pub node_monitor_grace_period: Duration,

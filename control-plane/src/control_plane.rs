@@ -1,4 +1,6 @@
 //! A whole control plane: certificates, API server, and what runs where leadership is. Start and stop.
+//!
+//! Upstream: `cmd/kube-apiserver/app`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,13 +10,14 @@ use std::time::Duration;
 use api_client::{Backend, Client, User};
 use api_machinery::Status;
 use api_server::{
-    AccountToken, ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, NodeIdentity, Pki, PkiConfig,
-    PkiError, SecurityConfig, SecurityParts, Settings, StartError, Store, TASK_FIX, TokenKeys,
-    ensure_security_objects,
+    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts, Settings,
+    StartError, Store, TASK_FIX, ensure_security_objects,
 };
+use auth::LegacyToken;
 use controllers::{AddressBlock, InvalidAddressBlock, Options, SignAccountToken, SigningAuthority};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use pki::{NodeIdentity, Pki, PkiConfig, PkiError, TokenKeys};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -47,7 +50,7 @@ pub enum ControlPlaneError {
     },
     #[error(transparent)]
     Api(#[from] StartError),
-    #[error("cannot make the cluster's first objects: {0}")]
+    #[error("cannot create the cluster's bootstrap objects: {0}")]
     FirstObjects(String),
 }
 
@@ -100,7 +103,7 @@ async fn maintain(
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
         check("ca-rotation").keep_running(stop.clone(), || {
-            rotation::follow(&rotation, reloads.clone()).boxed()
+            rotation::run(&rotation, reloads.clone()).boxed()
         }),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();
@@ -110,7 +113,7 @@ async fn maintain(
 }
 
 impl ControlPlane {
-    /// Returns when the API answers. Scheduler and controllers start by themselves when this process leads.
+    /// Returns once the API is serving. Scheduler and controllers start when this process becomes the leader.
     ///
     /// # Errors
     /// A setting that cannot be, an address that is taken, certificates that cannot be used.
@@ -164,13 +167,13 @@ impl ControlPlane {
             availability: api.availability(),
             options: options.subscribe(),
             scheduler: config.scheduler.clone(),
-            // As upstream: the host, and what tells one process from another.
+            // As upstream: the host, and a suffix that is unique to the process.
             identity: format!("{}_{}", config.node_name, uuid::Uuid::new_v4()),
             leadership,
             living,
             health: config.health.clone(),
         };
-        tasks.spawn(leader.follow(shutdown.clone()));
+        tasks.spawn(leader.run(shutdown.clone()));
         let rotation = Rotation {
             pki: pki.clone(),
             tls,
@@ -192,7 +195,7 @@ impl ControlPlane {
         })
     }
 
-    /// An address of this machine at which the API answers.
+    /// An address of this machine at which the API is served.
     pub fn local_address(&self) -> SocketAddr {
         let mut address = self.listen;
         if address.ip().is_unspecified() {
@@ -242,7 +245,7 @@ impl ControlPlane {
     }
 }
 
-/// The administrator's, and a copy where one is asked for; answers where the first lies.
+/// The administrator's, and a copy where one is asked for; returns where the first is stored.
 fn write_kubeconfigs(
     config: &ControlPlaneConfig,
     pki: &Pki,
@@ -271,7 +274,7 @@ async fn first_objects(
             return Err(ControlPlaneError::FirstObjects(status.to_string()));
         }
         // The masters may have lost their majority since this one came up: they find it again, or are told to stop.
-        tracing::warn!(%status, "the cluster's first objects cannot be made yet; trying again");
+        tracing::warn!(%status, "failed to create the cluster's bootstrap objects; retrying");
         tokio::time::sleep(FIRST_OBJECTS_RETRY).await;
     }
     Ok(())
@@ -350,7 +353,7 @@ fn first_address(block: AddressBlock) -> IpAddr {
     }
 }
 
-/// What the controllers are told; with the CA as it is now.
+/// What the controllers are notified; with the CA as it is now.
 pub(crate) fn options(
     config: &ControlPlaneConfig,
     cluster_cidr: AddressBlock,
@@ -380,13 +383,14 @@ pub(crate) fn options(
 fn sign_account_token(keys: TokenKeys) -> SignAccountToken {
     Arc::new(move |account, secret| {
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
-        let token = keys.lasting_token(AccountToken {
+        let token = LegacyToken {
             namespace: &text(&account.metadata.namespace),
             account: &text(&account.metadata.name),
             uid: &text(&account.metadata.uid),
             secret: &text(&secret.metadata.name),
-        });
-        token.map_err(|error| error.to_string())
+        }
+        .sign(&keys);
+        Ok(token?)
     })
 }
 

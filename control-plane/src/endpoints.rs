@@ -1,6 +1,8 @@
-//! Where the Service `default/kubernetes` leads: to the masters that live, kept by the one that leads.
+//! The endpoints of the Service `default/kubernetes`: the live masters, reconciled by the leader.
 //!
-//! Who lives is told from outside; it must not know how that is found out.
+//! The caller reports which masters are alive; it must not know how that is determined.
+//!
+//! Upstream: `pkg/controlplane/reconcilers`.
 
 mod objects;
 
@@ -25,7 +27,7 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
 /// The wait before a write that failed is tried again.
 const RETRY: Duration = Duration::from_millis(300);
 
-/// The addresses at which living masters' APIs answer, by the masters' names.
+/// The API addresses of the live masters, by name.
 pub type LivingMasters = watch::Receiver<BTreeMap<String, SocketAddr>>;
 
 /// Keeps both kinds of endpoints until `term` ends.
@@ -36,7 +38,7 @@ pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationT
             if !masters.is_empty()
                 && let Err(status) = write(&client, &masters).await
             {
-                tracing::warn!(%status, "the endpoints of the masters were not written");
+                tracing::warn!(%status, "failed to update the endpoints of the Service default/kubernetes");
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -128,7 +130,7 @@ async fn delete(client: &Client, slice: &ObjectMeta) -> Result<(), Status> {
         .await
     {
         Err(status) if status.is_not_found() => Ok(()),
-        answer => answer,
+        response => response,
     }
 }
 
@@ -137,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_that_others_can_use_are_told() {
+    fn only_usable_addresses_are_published() {
         let check = |masters: &[&str], expect: &[&str]| {
             let parse = |text: &&str| text.parse::<SocketAddr>().expect("an address");
             let masters: Vec<SocketAddr> = masters.iter().map(parse).collect();

@@ -1,5 +1,7 @@
 //! What `kubeadm join` reads once it trusts the cluster: the ConfigMaps `kubeadm-config` and `kubelet-config` of
 //! `kube-system`, in the form that `kubeadm init` gives them. Who may read them is in the bootstrap policy.
+//!
+//! Upstream: `cmd/kubeadm/app/phases/uploadconfig`.
 
 use std::net::IpAddr;
 

@@ -1,14 +1,18 @@
 //! Scheduler and controllers run where leadership is, and only as long as it lasts.
 //!
 //! Leadership comes and goes inside the process; losing it never ends the process. Each term starts with informers of
-//! its own and gives its fence to every write, so that what a deposed leader still has under way is refused by the store.
+//! its own and gives its fence to every write, so that what a deposed leader still has in progress is refused by the store.
+//!
+//! Upstream: `cmd/kube-controller-manager/app`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use api_client::{Backend, Client, Informers, User};
+use admission::run_quota_controller;
+use api_client::{Backend, Client, Informers, ObjectReader, User};
 use api_machinery::Status;
-use api_server::{Availability, ObjectReader, TASK_FIX, aggregate_cluster_roles, keep_quotas};
+use api_server::{Availability, TASK_FIX};
+use auth::rbac::aggregate_cluster_roles;
 use bytes::Bytes;
 use controllers::Options;
 use futures::FutureExt;
@@ -39,8 +43,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Follows leadership until `shutdown` is cancelled; returns when everything has stopped.
-    pub async fn follow(self, shutdown: CancellationToken) {
+    /// Watches leadership until `shutdown` is cancelled; returns when everything has stopped.
+    pub async fn run(self, shutdown: CancellationToken) {
         let (mut leadership, mut options) = (self.leadership.clone(), self.options.clone());
         let mut clock_steps = ClockSteps::new();
         loop {
@@ -55,7 +59,7 @@ impl Leader {
             let ended = async {
                 let stop = tokio::select! {
                     changed = leadership.changed() => changed.is_err(),
-                    // A few times in a cluster's life: all begin anew with them.
+                    // A few times in a cluster's life: all begin again with them.
                     Ok(()) = options.changed() => false,
                     // Timers and the times of nodes' last renewals are void. As after an election, nodes get time to renew.
                     () = clock_steps.next() => {
@@ -119,7 +123,7 @@ impl Leader {
             }),
             self.task("resource-quota", term, || {
                 match chosen.runs("resourcequota-controller") {
-                    true => keep_quotas(manager.clone(), self.reader.clone()).boxed(),
+                    true => run_quota_controller(manager.clone(), self.reader.clone()).boxed(),
                     false => std::future::pending().boxed(),
                 }
             }),

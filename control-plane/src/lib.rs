@@ -1,4 +1,6 @@
 //! control-plane: API server, scheduler and controllers, put together. It knows the datastore as `api_server::Store` only.
+//!
+//! Upstream: `pkg/controlplane`.
 
 mod api_services;
 mod cluster_dns;

@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_secs(10);
 /// Does it, and tries again until it is done: a webhook that asks for all objects may have to start first.
 pub async fn keep(client: &Client, is_wanted: bool) {
     while let Err(status) = ensure(client, is_wanted).await {
-        tracing::warn!(%status, "the StorageClass {CLASS} cannot be made or removed yet; trying again");
+        tracing::warn!(%status, "failed to reconcile the StorageClass {CLASS}; retrying");
         tokio::time::sleep(RETRY).await;
     }
 }

@@ -1,4 +1,6 @@
 //! The node on a master's machine gets its role, as kubeadm and k3s give it; a node may not give itself one.
+//!
+//! Upstream: `cmd/kubeadm/app/phases/markcontrolplane`.
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ const ROLE: &str = "node-role.kubernetes.io/control-plane";
 pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String) {
     let mut nodes = match backend.watch("", "nodes") {
         Ok(nodes) => nodes,
-        Err(status) => return tracing::error!(%status, "nodes cannot be followed"),
+        Err(status) => return tracing::error!(%status, "failed to watch nodes"),
     };
     while let Some(event) = nodes.next().await {
         let RawEvent::Applied { json } = event else {
@@ -28,7 +30,7 @@ pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String) 
         }
         let patch = Patch::Merge(json!({"metadata": {"labels": {ROLE: "true"}}}));
         if let Err(status) = client.patch::<Node>(None, &name, "", &patch).await {
-            tracing::warn!(%status, node = name, "the node's role was not written");
+            tracing::warn!(%status, node = name, "failed to set the node's role label");
         }
     }
 }

@@ -1,13 +1,14 @@
-//! What follows on a change of the cluster's CA or of the service-account key: the objects that tell it, and the
-//! controllers, which sign with it. Scheduler and controllers begin anew on it, as with a new term.
+//! Reacts to a rotation of the cluster's CA or service-account key: updates the objects that publish it, and the
+//! controllers, which sign with it. Scheduler and controllers begin again on it, as with a new term.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::Client;
-use api_server::{ObjectReader, Pki, ensure_security_objects};
+use api_client::{Client, ObjectReader};
+use api_server::ensure_security_objects;
 use controllers::Options;
+use pki::Pki;
 use tokio::sync::watch;
 
 use crate::cluster_settings;
@@ -20,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// All that must hear of a change.
 pub(crate) struct Rotation {
     pub pki: Pki,
-    /// Where the CA's key lies.
+    /// Where the CA's key is stored.
     pub tls: PathBuf,
     /// Of this server.
     pub url: String,
@@ -31,7 +32,7 @@ pub(crate) struct Rotation {
 }
 
 /// Takes every change over, until it is dropped.
-pub(crate) async fn follow(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
+pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
     // What changed since the start read it is taken over, too.
     let mut told = true;
     loop {
@@ -42,7 +43,7 @@ pub(crate) async fn follow(rotation: &Rotation, mut reloads: watch::Receiver<u64
                 Err(_) => return,
             },
             // A further change does not wait for objects that cannot be written.
-            () = rotation.tell(), if !told => told = true,
+            () = rotation.publish(), if !told => told = true,
         }
     }
 }
@@ -58,19 +59,19 @@ impl Rotation {
                     differs
                 });
             }
-            Err(error) => tracing::error!(%error, "the CA cannot sign"),
+            Err(error) => tracing::error!(%error, "failed to load the CA for certificate signing"),
         }
     }
 
-    async fn tell(&self) {
-        while let Err(status) = self.try_tell().await {
-            tracing::warn!(%status, "the change of certificates cannot be told yet; trying again");
+    async fn publish(&self) {
+        while let Err(status) = self.try_publish().await {
+            tracing::warn!(%status, "failed to publish the rotated CA and keys; retrying");
             tokio::time::sleep(RETRY).await;
         }
-        tracing::info!("the cluster's CA and keys were taken over");
+        tracing::info!("reloaded the cluster's CA and keys");
     }
 
-    async fn try_tell(&self) -> Result<(), api_machinery::Status> {
+    async fn try_publish(&self) -> Result<(), api_machinery::Status> {
         ensure_security_objects(&self.admin, &self.reader, &self.pki, &self.url).await?;
         cluster_settings::ensure(&self.admin, &self.config, &self.pki.ca_pem()).await
     }

@@ -16,11 +16,16 @@ pub async fn save(
 ) -> Result<SnapshotStatus> {
     let file = file.to_owned();
     let mut draft = spawn_blocking(move || Draft::create(&file, 0o600)).await??;
-    while let Some(block) = blocks.try_next().await.context("the stream broke off")? {
+    while let Some(block) = blocks
+        .try_next()
+        .await
+        .context("the snapshot stream was interrupted")?
+    {
         draft = spawn_blocking(move || draft.append(&block).map(|()| draft)).await??;
     }
     spawn_blocking(move || {
-        let status = snapshot_status(draft.path()).context("what came is not a whole snapshot")?;
+        let status = snapshot_status(draft.path())
+            .context("the received snapshot is incomplete or corrupt")?;
         draft.finish()?;
         anyhow::Ok(status)
     })

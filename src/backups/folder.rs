@@ -1,9 +1,10 @@
-//! The folder of a master's snapshots. Other masters and clusters may share it: each touches only the files with its own prefix.
+//! The directory of a master's snapshots. Other masters and clusters may share it: each touches only the files with its own prefix.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use atomic_file::DRAFT;
+use disk_space::DiskSpace;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -47,14 +48,14 @@ impl Folder {
         Ok(good.map(|(taken, _)| taken))
     }
 
-    /// Makes the folder and clears what a crash left; answers the free bytes.
+    /// Makes the directory and clears what a crash left; returns the free bytes.
     pub fn prepare(&self) -> Result<u64> {
         atomic_file::private_folder(&self.path)?;
         for (_, draft) in self.list(DRAFT)? {
             atomic_file::remove(&draft)?;
         }
-        let disk = rustix::fs::statvfs(&self.path)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        let disk = DiskSpace::of(&self.path)?;
+        Ok(disk.bytes.available)
     }
 
     /// Removes the oldest. The one of `latest` stays; those that a wrong clock has dated later go first.

@@ -7,11 +7,11 @@ use clap::Args;
 /// Flags of the audit log.
 #[derive(Args, Debug, Clone)]
 pub struct AuditArgs {
-    /// Policy of the audit log (audit.k8s.io/v1) [default: changes by clients, and reads of Secrets, without bodies].
+    /// Audit policy file (audit.k8s.io/v1) [default: writes by clients, and reads of Secrets, without bodies].
     #[arg(long, value_name = "FILE")]
     pub audit_policy_file: Option<PathBuf>,
-    /// Where the audit log goes: a file, - for standard output, or nothing for no audit log
-    /// [default: server/audit.log in the data directory].
+    /// Path of the audit log: a file, - for standard output, or empty to disable it [default: server/audit.log in the data
+    /// directory].
     #[arg(long, value_name = "FILE")]
     pub audit_log_path: Option<PathBuf>,
     /// Size in megabytes at which the audit log is rotated.

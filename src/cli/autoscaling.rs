@@ -1,4 +1,4 @@
-//! How HorizontalPodAutoscalers are followed: flags named as kube-controller-manager's, with its defaults.
+//! Flags of the HorizontalPodAutoscaler controller, named as kube-controller-manager's, with its defaults.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use super::state::parse_duration;
 /// Flags of horizontal autoscaling. The same on all masters.
 #[derive(Args, Debug, Clone)]
 pub struct AutoscalingArgs {
-    /// How often each HorizontalPodAutoscaler is looked at.
+    /// Interval between syncs of each HorizontalPodAutoscaler.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = period)]
     pub horizontal_pod_autoscaler_sync_period: Duration,
-    /// How long the highest recommendation keeps replicas from going down, unless the autoscaler says so itself.
+    /// Stabilization window for scaling down, unless the HorizontalPodAutoscaler sets its own.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time)]
     pub horizontal_pod_autoscaler_downscale_stabilization: Duration,
-    /// Share by which a metric may be off its target before anything is done, unless the autoscaler says so itself.
+    /// Fraction by which a metric may deviate from its target without scaling, unless the HorizontalPodAutoscaler sets its own.
     #[arg(long, value_name = "SHARE", default_value = "0.1", value_parser = share)]
     pub horizontal_pod_autoscaler_tolerance: f64,
-    /// How long after a pod's start its processor use may be left out, as that of the start.
+    /// Period after a pod's start during which its CPU samples may be skipped.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time)]
     pub horizontal_pod_autoscaler_cpu_initialization_period: Duration,
-    /// How long after a pod's start its readiness counts as set for the first time.
+    /// Period after a pod's start during which readiness changes count as initial readiness.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = time)]
     pub horizontal_pod_autoscaler_initial_readiness_delay: Duration,
 }
@@ -40,7 +40,7 @@ impl AutoscalingArgs {
 }
 
 fn time(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("not a time such as 1m30s")
+    parse_duration(text).ok_or("expected a duration such as 1m30s")
 }
 
 fn period(text: &str) -> Result<Duration, &'static str> {
@@ -53,7 +53,7 @@ fn share(text: &str) -> Result<f64, &'static str> {
     let share = text.parse().ok().filter(|share: &f64| share.is_finite());
     share
         .filter(|share| *share >= 0.0)
-        .ok_or("not a share such as 0.1")
+        .ok_or("expected a fraction such as 0.1")
 }
 
 #[cfg(test)]

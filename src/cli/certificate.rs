@@ -17,31 +17,32 @@ pub struct CertificateArgs {
 pub enum CertificateCommand {
     /// Show the cluster's CA and service-account key, and which masters have them.
     Status,
-    /// Issue the certificates of all masters again, with new keys, while they run.
+    /// Reissue the certificates of all masters with new keys, without a restart.
     ///
-    /// They are renewed by themselves long before they end; this is for when a key may have been seen.
+    /// Certificates are renewed automatically long before they expire; use this if a key may have been compromised.
     Rotate,
-    /// Change the cluster's CA for all masters at once, while they run.
+    /// Rotate the cluster's CA on all masters, without a restart.
     ///
-    /// The new CA signs from now on, the old one stays trusted, and whoever trusts only the old one believes the new one's
-    /// certificates: nothing has to be done in a certain order or time. --finish ends the trust in the old CA.
+    /// The new CA signs from now on, the old one stays trusted, and clients that trust only the old CA also accept the new one's
+    /// certificates, so no order or deadline applies. --finish stops trusting the old CA.
     RotateCa(StepArgs),
-    /// Change the key that signs service-account tokens, while all masters run.
+    /// Rotate the key that signs service-account tokens, without a restart.
     ///
-    /// Tokens of the old key are believed until --finish; pods get new ones by themselves within the hour.
+    /// Tokens signed by the old key are accepted until --finish; pods get new tokens automatically within an hour.
     RotateServiceAccountKey(StepArgs),
 }
 
 /// Which step of a change.
 #[derive(Args, Debug, Clone)]
 pub struct StepArgs {
-    /// End the change: what the old one signed is good no more. Kubeconfigs, nodes and pods must have new ones by then.
+    /// Finish the rotation: whatever the old CA or key signed becomes invalid. Kubeconfigs, nodes and pods must have new
+    /// credentials by then.
     #[arg(long, conflicts_with = "revert")]
     pub finish: bool,
-    /// Take the change back: the old one signs again, and what the new one has signed meanwhile stays good.
+    /// Revert the rotation: the old CA or key signs again, and whatever the new one has signed stays valid.
     #[arg(long)]
     pub revert: bool,
-    /// Finish although a master does not answer or has not taken the change over. It does so when it starts.
+    /// Finish even if a master does not respond or has not applied the rotation. It applies it when it starts.
     #[arg(long, requires = "finish")]
     pub force: bool,
 }

@@ -4,7 +4,7 @@
 
 /// What follows a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takes {
+pub enum Argument {
     Value,
     /// A switch in Go's syntax: `--flag` or `--flag=BOOL`.
     Bool,
@@ -12,7 +12,7 @@ pub enum Takes {
 
 /// What becomes of a flag with a value that asks for something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Then {
+pub enum Handling {
     /// It changes nothing that matters.
     Ignored,
     /// The store does well without, but whoever set it should know.
@@ -26,8 +26,8 @@ pub enum Then {
 pub struct Row {
     /// Without dashes.
     pub name: &'static str,
-    pub takes: Takes,
-    pub then: Then,
+    pub takes: Argument,
+    pub then: Handling,
     /// Values that ask for nothing: defaults, and what holds anyway.
     pub usual: &'static [&'static str],
     /// Whether a value that is not listed asks for nothing, either.
@@ -38,7 +38,7 @@ pub struct Row {
 
 impl Row {
     /// What becomes of the flag with this value; none if it asks for nothing.
-    pub fn judge(&self, value: &str) -> Option<Then> {
+    pub fn evaluate(&self, value: &str) -> Option<Handling> {
         let listed = self.usual.contains(&value);
         let usual = listed || self.also_usual.is_some_and(|holds| holds(value));
         (!usual).then_some(self.then)
@@ -50,7 +50,7 @@ pub fn find(name: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| row.name == name)
 }
 
-const fn row(name: &'static str, takes: Takes, then: Then, why: &'static str) -> Row {
+const fn row(name: &'static str, takes: Argument, then: Handling, why: &'static str) -> Row {
     Row {
         name,
         takes,
@@ -61,80 +61,83 @@ const fn row(name: &'static str, takes: Takes, then: Then, why: &'static str) ->
     }
 }
 
-const fn ignored(name: &'static str, takes: Takes, why: &'static str) -> Row {
-    row(name, takes, Then::Ignored, why)
+const fn ignored(name: &'static str, takes: Argument, why: &'static str) -> Row {
+    row(name, takes, Handling::Ignored, why)
 }
 
-type Usual = &'static [&'static str];
+type Defaults = &'static [&'static str];
 
-const fn warned(name: &'static str, takes: Takes, usual: Usual, why: &'static str) -> Row {
+const fn warned(name: &'static str, takes: Argument, usual: Defaults, why: &'static str) -> Row {
     Row {
         usual,
-        ..row(name, takes, Then::Warned, why)
+        ..row(name, takes, Handling::Warned, why)
     }
 }
 
-const fn refused(name: &'static str, takes: Takes, usual: Usual, why: &'static str) -> Row {
+const fn refused(name: &'static str, takes: Argument, usual: Defaults, why: &'static str) -> Row {
     Row {
         usual,
-        ..row(name, takes, Then::Refused, why)
+        ..row(name, takes, Handling::Refused, why)
     }
 }
 
-const VALUE: Takes = Takes::Value;
-const BOOL: Takes = Takes::Bool;
-const UNSET: Usual = &[""];
-const OFF: Usual = &["false"];
-const ON: Usual = &["true"];
-const STDERR: Usual = &["", "default", "stderr"];
+const VALUE: Argument = Argument::Value;
+const BOOL: Argument = Argument::Bool;
+const UNSET: Defaults = &[""];
+const OFF: Defaults = &["false"];
+const ON: Defaults = &["true"];
+const STDERR: Defaults = &["", "default", "stderr"];
 
-const LOG_IS_CUT: &str = "The log is cut by itself, once the state on disk holds what is in it.";
-const OWN_DISK: &str = "The log lies in `--data-dir`: put that on the fast disk.";
-const NO_BBOLT: &str = "Tuning of etcd's database file: there is none, and nothing to defragment.";
-const NOT_LOCKED: &str = "Memory is not locked: swap is better off on the machine of a store.";
+const LOG_IS_CUT: &str =
+    "The Raft log is truncated automatically once its entries are in the state on disk.";
+const OWN_DISK: &str = "The Raft log is stored in `--data-dir`: put that on the fast disk.";
+const NO_BBOLT: &str = "Tunes etcd's bbolt file: there is none, and nothing to defragment.";
+const NOT_LOCKED: &str = "Memory is not locked: disable swap on the store's machine instead.";
 const ALWAYS_ON: &str = "Always on.";
-const SYNCED: &str = "What was acknowledged is on the disk, always.";
+const SYNCED: &str = "Acknowledged writes are always synced to disk.";
 const ONE_LEARNER: &str =
     "A cluster has one learner at a time: promote it before the next is added.";
-const CONNECTIONS: &str = "Connections are watched by themselves, with etcd's default times.";
+const CONNECTIONS: &str = "Keepalives are always on, with etcd's default intervals.";
 const ONE_PROCESS: &str = "A port is served by one process: stop the other one first.";
 const GATEWAY: &str = "The JSON gateway is always served, at the same port as gRPC.";
 const SAME_PORT: &str = "gRPC and HTTP share a port: list the URL in `--listen-client-urls`.";
 const NO_DISCOVERY: &str = "No discovery: name the members in `--initial-cluster`.";
-const OF_DISCOVERY: &str = "Of use with discovery only.";
+const OF_DISCOVERY: &str = "Only used with discovery.";
 const NO_V2: &str = "No v2 API, as in etcd 3.6: use clients of v3.";
 const NO_PROXY: &str = "No v2 proxy: clients take several endpoints.";
-const OF_PROXY: &str = "Of use with a v2 proxy only.";
-const ONE_FORMAT: &str = "There is one format of data.";
+const OF_PROXY: &str = "Only used with a v2 proxy.";
+const ONE_FORMAT: &str = "There is only one data format.";
 const NO_CALLS: &str = "The gateway makes no connection of its own.";
-const NO_LISTS: &str = "Revocation lists are not looked at: give certificates a short life.";
+const NO_LISTS: &str = "Revocation lists are not checked: use short-lived certificates.";
 const OWN_CA: &str =
-    "Every certificate of the trusted CA is let in: use a CA for these clients alone.";
+    "Every certificate from the trusted CA is accepted: use a dedicated CA for these clients.";
 const OWN_PEER_CA: &str =
-    "Every certificate of the members' CA is let in: use a CA for the members alone.";
-const NO_AUTO_TLS: &str = "Make certificates, and name them in `--cert-file` and `--key-file`.";
-const NO_PEER_AUTO_TLS: &str = "Make certificates, and name them in `--peer-cert-file`, `--peer-key-file` and `--peer-trusted-ca-file`.";
-const OF_AUTO_TLS: &str = "Of use with certificates that etcd makes only.";
-const ONE_IDENTITY: &str = "`--peer-cert-file` and `--peer-key-file` are shown in both directions.";
+    "Every certificate from the peer CA is accepted: use a dedicated CA for the members.";
+const NO_AUTO_TLS: &str = "Create certificates, and pass them in `--cert-file` and `--key-file`.";
+const NO_PEER_AUTO_TLS: &str = "Create certificates, and pass them in `--peer-cert-file`, `--peer-key-file` and `--peer-trusted-ca-file`.";
+const OF_AUTO_TLS: &str = "Only used with certificates that etcd generates.";
+const ONE_IDENTITY: &str =
+    "`--peer-cert-file` and `--peer-key-file` are used as both server and client certificate.";
 const NO_NAMES: &str =
-    "Names in the certificates of members that connect are not looked at, only the CA.";
+    "The names in the certificates of connecting peers are not checked, only the CA.";
 const CIPHERS: &str =
-    "TLS 1.2 has the six suites of ECDHE with AES-GCM or ChaCha20: a list must hold them all.";
-const TLS_VERSIONS: &str = "TLS 1.2 and 1.3 are served, both.";
+    "TLS 1.2 uses the six ECDHE suites with AES-GCM or ChaCha20: a list must include them all.";
+const TLS_VERSIONS: &str = "Both TLS 1.2 and 1.3 are always served.";
 const NO_CORS: &str = "No CORS headers are sent.";
-const ANY_HOST: &str = "Every `Host` is answered: use TLS.";
+const ANY_HOST: &str = "Every `Host` is accepted: use TLS.";
 const NO_USERS: &str = "No users and roles: restrict clients by certificates.";
-const OF_USERS: &str = "Of use with users only.";
-const NO_PPROF: &str = "No Go runtime that could be profiled: see `/metrics`.";
-const ALL_METRICS: &str = "All metrics are always there.";
-const TO_STDERR: &str = "Logs go to standard error, as `--log-format` says: who starts the store keeps and rotates them.";
+const OF_USERS: &str = "Only used with user authentication.";
+const NO_PPROF: &str = "There is no Go runtime to profile: see `/metrics`.";
+const ALL_METRICS: &str = "All metrics are always exported.";
+const TO_STDERR: &str =
+    "Logs go to standard error, in `--log-format`: the service manager stores and rotates them.";
 const NO_ZAP: &str = "See `--log-format`.";
 const LOG_LEVEL: &str = "Use `--log-level`, such as `--log-level=debug`.";
 const IN_METRICS: &str = "Slow requests show in `/metrics`.";
 const NO_TRACES: &str = "No traces are sent: see `/metrics`.";
-const OF_TRACES: &str = "Of use with tracing only.";
+const OF_TRACES: &str = "Only used with tracing.";
 const COMPARED: &str = "`--corrupt-check-time` compares the members' hashes.";
-const FULL_TIME: &str = "A new leader gives each lease its full time again.";
+const FULL_TIME: &str = "A new leader resets each lease to its full TTL.";
 
 /// Every flag, those of one kind together.
 #[rustfmt::skip]
@@ -292,18 +295,22 @@ mod tests {
 
     #[test]
     fn what_asks_for_nothing_is_never_refused() {
-        let check = |name: &str, value: &str, expect: Option<Then>| {
+        let check = |name: &str, value: &str, expect: Option<Handling>| {
             let row = find(name).expect("a row");
-            assert_eq!(row.judge(value), expect, "--{name}={value}");
+            assert_eq!(row.evaluate(value), expect, "--{name}={value}");
         };
-        check("snapshot-count", "10000", Some(Then::Ignored));
+        check("snapshot-count", "10000", Some(Handling::Ignored));
         check("pre-vote", "true", None);
-        check("pre-vote", "false", Some(Then::Warned));
+        check("pre-vote", "false", Some(Handling::Warned));
         check("discovery", "", None);
-        check("discovery", "https://x", Some(Then::Refused));
+        check("discovery", "https://x", Some(Handling::Refused));
         check("proxy", "off", None);
-        check("proxy", "on", Some(Then::Refused));
-        check("auth-token", "jwt,sign-method=RS256", Some(Then::Refused));
+        check("proxy", "on", Some(Handling::Refused));
+        check(
+            "auth-token",
+            "jwt,sign-method=RS256",
+            Some(Handling::Refused),
+        );
         let all = SUITES.join(",");
         check("cipher-suites", "", None);
         check("cipher-suites", &all, None);
@@ -315,7 +322,7 @@ mod tests {
         check(
             "cipher-suites",
             &all.replace("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "x"),
-            Some(Then::Refused),
+            Some(Handling::Refused),
         );
     }
 
@@ -332,9 +339,9 @@ mod tests {
             let values: Vec<_> = row.usual.iter().map(|value| format!("`{value}`")).collect();
             let values = values.join(", ").replace("``", "unset");
             let fate = match (row.then, values.is_empty()) {
-                (Then::Ignored, _) => "ignored".to_owned(),
-                (Then::Warned, _) => format!("ignored with a warning, but for {values}"),
-                (Then::Refused, _) => format!("refused, but for {values}"),
+                (Handling::Ignored, _) => "ignored".to_owned(),
+                (Handling::Warned, _) => format!("ignored with a warning unless {values}"),
+                (Handling::Refused, _) => format!("refused unless {values}"),
             };
             let rest = format!("{fate} | {}", row.why);
             match lines.iter_mut().find(|(_, known)| *known == rest) {

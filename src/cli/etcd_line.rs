@@ -1,4 +1,4 @@
-//! How `xebec store` hears what etcd would: flags in Go's syntax, `ETCD_…` variables, etcd's configuration file.
+//! Parses `xebec store`'s settings as etcd does: flags in Go's syntax, `ETCD_…` variables, etcd's configuration file.
 //!
 //! Makes one list of settings out of them, each flag at most once, and out of that a command line for clap.
 
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::etcd_file;
-use super::etcd_flags::{self, Row, Takes, Then};
+use super::etcd_flags::{self, Argument, Handling, Row};
 use super::known_flags::{Flag, KnownFlags};
 
 const PREFIX: &str = "ETCD_";
@@ -18,7 +18,7 @@ const CONFIG_FILE: &str = "config-file";
 
 /// What is to be said about the settings once there is a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct FlagNotices {
     /// Flags that change nothing, with their dashes.
     pub ignored: Vec<String>,
     pub warnings: Vec<String>,
@@ -54,9 +54,9 @@ struct Setting {
 #[derive(Debug, Default)]
 pub struct Line {
     settings: Vec<Setting>,
-    /// What clap is to complain about, or to answer.
+    /// What clap is to complain about, or to respond.
     rest: Vec<String>,
-    pub heard: Heard,
+    pub notices: FlagNotices,
 }
 
 impl Line {
@@ -76,23 +76,23 @@ impl Line {
         if let Some(file) = given(CONFIG_FILE).or(file) {
             ensure!(
                 given(CONFIG).is_none(),
-                "--config and --config-file exclude each other"
+                "--config and --config-file are mutually exclusive"
             );
             line.only_file(known, &file)?;
             line.say_what_is_ignored(&file, flags.iter().chain(&variables));
         } else {
-            line.heard.warnings = unknown;
+            line.notices.warnings = unknown;
             if let Some(file) = given(CONFIG) {
                 let (settings, unknown) = settings_of_file(known, &file)?;
                 if let Some(name) = unknown.first() {
-                    bail!("{}: {name} is no flag of xebec store", file.display());
+                    bail!("{}: {name} is not a flag of xebec store", file.display());
                 }
                 line.settings = settings;
             }
             variables.into_iter().for_each(|setting| line.set(setting));
             flags.into_iter().for_each(|setting| line.set(setting));
         }
-        line.judge()?;
+        line.evaluate()?;
         Ok(line)
     }
 
@@ -124,8 +124,8 @@ impl Line {
             };
             let value = match (value, flag.takes) {
                 (Some(value), _) => value,
-                (None, Takes::Bool) => "true".to_owned(),
-                (None, Takes::Value) => arguments
+                (None, Argument::Bool) => "true".to_owned(),
+                (None, Argument::Value) => arguments
                     .next()
                     .with_context(|| format!("--{name} needs a value"))?,
             };
@@ -138,8 +138,8 @@ impl Line {
     fn only_file(&mut self, known: &KnownFlags, file: &Path) -> Result<()> {
         let (settings, unknown) = settings_of_file(known, file)?;
         self.settings = settings;
-        let warning = |name| format!("{}: {name} is not known, and ignored", file.display());
-        self.heard.warnings = unknown.into_iter().map(warning).collect();
+        let warning = |name| format!("{}: ignoring the unknown key {name}", file.display());
+        self.notices.warnings = unknown.into_iter().map(warning).collect();
         Ok(())
     }
 
@@ -152,8 +152,8 @@ impl Line {
             })
             .collect();
         if !names.is_empty() {
-            self.heard.warnings.push(format!(
-                "only the configuration file {} counts; ignored: {}",
+            self.notices.warnings.push(format!(
+                "the configuration file {} takes precedence; ignored: {}",
                 file.display(),
                 names.join(", ")
             ));
@@ -166,14 +166,14 @@ impl Line {
         if let Some(former) = former.map(|at| self.settings.remove(at))
             && let (Source::Variable(variable), Source::Flag) = (&former.source, &setting.source)
         {
-            let warning = format!("--{} counts, {variable} does not", setting.name);
-            self.heard.warnings.push(warning);
+            let warning = format!("--{} overrides {variable}", setting.name);
+            self.notices.warnings.push(warning);
         }
         self.settings.push(setting);
     }
 
     /// Takes out what only etcd has a use for.
-    fn judge(&mut self) -> Result<()> {
+    fn evaluate(&mut self) -> Result<()> {
         for Setting {
             name,
             value,
@@ -184,15 +184,18 @@ impl Line {
                 continue;
             };
             normalize(row, value, source)?;
-            match row.judge(value) {
+            match row.evaluate(value) {
                 None => {}
-                Some(Then::Ignored) => self.heard.ignored.push(format!("--{name}")),
-                Some(Then::Warned) => {
+                Some(Handling::Ignored) => self.notices.ignored.push(format!("--{name}")),
+                Some(Handling::Warned) => {
                     let warning = format!("--{name}={value} is ignored: {}", row.why);
-                    self.heard.warnings.push(warning);
+                    self.notices.warnings.push(warning);
                 }
-                Some(Then::Refused) => {
-                    bail!("--{name}={value}, from {source}, is refused: {}", row.why)
+                Some(Handling::Refused) => {
+                    bail!(
+                        "--{name}={value}, from {source}, is not supported: {}",
+                        row.why
+                    )
                 }
             }
         }
@@ -236,7 +239,7 @@ fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
 
 /// A switch that clap does not see is read here.
 fn normalize(row: &Row, value: &mut String, source: &Source) -> Result<()> {
-    if row.takes == Takes::Bool {
+    if row.takes == Argument::Bool {
         let read = super::boolean(value);
         let read = read.map_err(|error| anyhow::anyhow!("--{}, from {source}: {error}", row.name));
         *value = read?.to_string();
@@ -278,7 +281,7 @@ fn variables(
             _ if value.is_empty() => {}
             Some(_) if name == CONFIG_FILE => file = Some(PathBuf::from(value)),
             Some(flag) => settings.push(setting(flag, value, Source::Variable(variable))),
-            None => warnings.push(format!("{variable} is no variable of etcd's, and ignored")),
+            None => warnings.push(format!("ignoring the unknown variable {variable}")),
         }
     }
     Ok((settings, warnings, file))

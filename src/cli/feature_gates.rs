@@ -29,15 +29,15 @@ pub struct FeatureGate {
 }
 
 impl FromStr for FeatureGate {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         let (name, on) = text
             .split_once('=')
-            .ok_or_else(|| format!("missing bool value for {text}"))?;
+            .ok_or_else(|| anyhow::anyhow!("missing bool value for {text}"))?;
         let known = GATES.iter().find(|known| **known == name.trim());
         Ok(Self {
-            name: known.ok_or_else(|| format!("unrecognized feature gate: {name}"))?,
+            name: known.ok_or_else(|| anyhow::anyhow!("unrecognized feature gate: {name}"))?,
             on: super::boolean(on.trim())?,
         })
     }
@@ -61,9 +61,11 @@ mod tests {
     #[test]
     fn gates_are_read_as_etcd_reads_them() {
         let check = |text: &str, expect: Result<bool, &str>| {
-            let gates: Result<Vec<FeatureGate>, String> =
+            let gates: anyhow::Result<Vec<FeatureGate>> =
                 text.split(',').map(FeatureGate::from_str).collect();
-            let found = gates.map(|gates| initial_corrupt_check(&gates));
+            let found = gates
+                .map(|gates| initial_corrupt_check(&gates))
+                .map_err(|error| error.to_string());
             assert_eq!(found, expect.map_err(str::to_owned), "{text}");
         };
         check("InitialCorruptCheck=true", Ok(true));

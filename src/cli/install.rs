@@ -14,7 +14,7 @@ use crate::service::Service;
 /// What a machine is to be.
 #[derive(Subcommand, Debug, Clone)]
 pub enum Role {
-    /// A master, with the flags of `xebec server`; a further one with --join and --token.
+    /// A master, with the flags of `xebec server`; add --join and --token for an additional master.
     Server(Box<ServerArgs>),
     /// A node, with the flags of `xebec agent`.
     Agent(Box<AgentArgs>),
@@ -61,11 +61,11 @@ impl Role {
 
     /// Whether the machine is part of a cluster already.
     pub fn has_begun(&self) -> bool {
-        let sign = match self {
+        let marker = match self {
             Role::Server(_) => "server/store",
             Role::Agent(_) => "agent/pki/ca.crt",
         };
-        self.data_dir().join(sign).exists()
+        self.data_dir().join(marker).exists()
     }
 }
 
@@ -73,10 +73,10 @@ impl Role {
 pub struct InstallArgs {
     #[command(subcommand)]
     pub role: Role,
-    /// Write the files and enable the service, but check and start nothing: for building a machine's image.
+    /// Write the files and enable the service, but do not run checks or start it: for building machine images.
     #[arg(long, global = true)]
     pub no_start: bool,
-    /// Go on although `xebec check` finds errors.
+    /// Continue even if `xebec check` finds errors.
     #[arg(long, global = true)]
     pub skip_checks: bool,
     /// The entries of the configuration file; none if the installed file has them all.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, Command};
 
-use super::etcd_flags::{ROWS, Takes};
+use super::etcd_flags::{Argument, ROWS};
 
 /// What has to be known of a flag before its value is understood.
 #[derive(Clone, Debug)]
 pub struct Flag {
     /// Its main name, without dashes.
     pub name: String,
-    pub takes: Takes,
+    pub takes: Argument,
     /// Its value is a time.
     pub is_time: bool,
     pub has_default: bool,
@@ -23,7 +23,11 @@ impl Flag {
         let switch = argument.is_require_equals_set();
         Some(Self {
             name: argument.get_long()?.to_owned(),
-            takes: if switch { Takes::Bool } else { Takes::Value },
+            takes: if switch {
+                Argument::Bool
+            } else {
+                Argument::Value
+            },
             is_time: named.iter().any(|name| *name == "DURATION"),
             has_default: !argument.get_default_values().is_empty(),
         })
@@ -66,7 +70,7 @@ impl KnownFlags {
         self.flags.get(name)
     }
 
-    /// What clap answers at once instead of running anything.
+    /// Flags that clap handles at once instead of running anything.
     pub fn answered(name: &str) -> Option<&'static str> {
         match name {
             "h" | "help" => Some("--help"),
@@ -108,22 +112,32 @@ mod tests {
             let found = (flag.name.as_str(), flag.takes, flag.is_time);
             assert_eq!(found, (main, takes, is_time), "{name}");
         };
-        check("name", "name", Takes::Value, false);
-        check("client-cert-auth", "client-cert-auth", Takes::Bool, false);
-        check("force-new-cluster", "force-new-cluster", Takes::Bool, false);
+        check("name", "name", Argument::Value, false);
+        check(
+            "client-cert-auth",
+            "client-cert-auth",
+            Argument::Bool,
+            false,
+        );
+        check(
+            "force-new-cluster",
+            "force-new-cluster",
+            Argument::Bool,
+            false,
+        );
         check(
             "experimental-initial-corrupt-check",
             "initial-corrupt-check",
-            Takes::Bool,
+            Argument::Bool,
             false,
         );
         check(
             "corrupt-check-time",
             "corrupt-check-time",
-            Takes::Value,
+            Argument::Value,
             true,
         );
-        check("pre-vote", "pre-vote", Takes::Bool, false);
-        check("wal-dir", "wal-dir", Takes::Value, false);
+        check("pre-vote", "pre-vote", Argument::Bool, false);
+        check("wal-dir", "wal-dir", Argument::Value, false);
     }
 }

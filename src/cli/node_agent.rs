@@ -6,38 +6,38 @@ use node::AgentConfig;
 /// Flags of the node agent.
 #[derive(Args, Debug, Clone)]
 pub struct NodeArgs {
-    /// CRI socket of a runtime that is there already [default: a containerd of our own].
+    /// CRI socket of an existing container runtime [default: a containerd managed by Xebec].
     #[arg(long, value_name = "URL")]
     pub container_runtime_endpoint: Option<String>,
     /// TLS port of the agent's API (logs, exec).
     #[arg(long, value_name = "PORT", default_value_t = node::DEFAULT_KUBELET_PORT)]
     pub kubelet_port: u16,
-    /// Loopback port of the agent's health check; 0 turns it off.
+    /// Loopback port of the agent's health check; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = node::DEFAULT_HEALTHZ_PORT)]
     pub healthz_port: u16,
-    /// Plain HTTP port on which everybody may read pods, statistics and metrics, as the kubelet's 10255; 0 turns it off.
+    /// Unauthenticated read-only HTTP port for pods, stats and metrics, like the kubelet's 10255; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub read_only_port: u16,
-    /// Plain HTTP port with the metrics of containers alone, as cAdvisor's 4194; 0 turns it off.
+    /// HTTP port for container metrics only, like cAdvisor's 4194; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub cadvisor_port: u16,
-    /// Plain HTTP port where load balancers ask for the service proxy's health; 0 turns it off.
+    /// HTTP port of the service proxy's health check, for load balancers; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = node::DEFAULT_PROXY_HEALTHZ_PORT)]
     pub proxy_healthz_port: u16,
-    /// How Service rules reach the kernel: as nftables, or by iptables-restore with kube-proxy's chains.
+    /// Backend of the service proxy: nftables, or iptables-restore with kube-proxy's chains.
     #[arg(long, value_enum, default_value_t = ProxyMode::Nftables)]
     pub proxy_mode: ProxyMode,
-    /// How much must stay free, or else the node reports pressure and gets no new pods, as SIGNAL<QUANTITY or
-    /// SIGNAL<PERCENT%, separated by commas. Signals: memory.available, nodefs.available, nodefs.inodesFree,
-    /// imagefs.available, imagefs.inodesFree, pid.available. What is not named is not watched.
+    /// Thresholds below which the node reports pressure and gets no new pods, as a comma-separated list of SIGNAL<QUANTITY or
+    /// SIGNAL<PERCENT%. Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available, imagefs.inodesFree,
+    /// pid.available. Signals that are not listed are not monitored.
     #[arg(long, value_name = "THRESHOLDS", default_value = node::EvictionHard::DEFAULT)]
     pub eviction_hard: node::EvictionHard,
-    /// Kernel settings that pods may ask for besides the safe ones, separated by commas; `net.core.*` allows all that begin so. Some
-    /// reach further than the pod that asks: give the node a taint.
+    /// Comma-separated unsafe sysctls that pods may set; a pattern such as `net.core.*` allows all with that prefix. Some affect
+    /// more than the pod that sets them: taint the node.
     #[arg(long, value_name = "NAMES")]
     pub allowed_unsafe_sysctls: Option<node::UnsafeSysctls>,
-    /// Ends this node's replaceable pods when no master can be reached for as long as the cluster waits before it replaces
-    /// them, so that others may start safely, those of StatefulSets included.
+    /// Stop this node's replaceable pods when no master has been reachable for as long as the cluster waits before it replaces
+    /// them, so that their replacements can start safely, including those of StatefulSets.
     #[arg(long)]
     pub self_fence: bool,
 }

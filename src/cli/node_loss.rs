@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use api_server::DefaultTolerations;
+use admission::DefaultTolerations;
 use clap::Args;
 
 use super::state::parse_duration;
@@ -11,14 +11,14 @@ use super::state::parse_duration;
 /// Flags of what follows the loss of a node. The same on all masters.
 #[derive(Args, Debug, Clone)]
 pub struct NodeLossArgs {
-    /// How long a node may be silent before it counts as unreachable. Nodes say that they live every 10 s; ones with
-    /// --self-fence need 40s or more here.
+    /// How long a node may miss heartbeats before it is marked unreachable. Nodes send one every 10s; nodes with --self-fence need
+    /// 40s or more here.
     #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = time)]
     pub node_monitor_grace_period: Duration,
-    /// How long a pod stays on a node that is not ready, unless it says so itself.
+    /// Default tolerationSeconds for the not-ready taint: how long a pod stays on a node that is not ready.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub default_not_ready_toleration_seconds: u32,
-    /// How long a pod stays on a node that is unreachable, unless it says so itself.
+    /// Default tolerationSeconds for the unreachable taint: how long a pod stays on a node that is unreachable.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub default_unreachable_toleration_seconds: u32,
 }
@@ -33,7 +33,7 @@ impl NodeLossArgs {
 }
 
 pub(super) fn time(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("not a time such as 1m30s")
+    parse_duration(text).ok_or("expected a duration such as 1m30s")
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ fn parse_store(
     match Cli::try_parse_from(expanded) {
         Ok(mut cli) => {
             if let Command::Store(args) = &mut cli.command {
-                args.heard = line.heard;
+                args.notices = line.notices;
             }
             Ok(cli)
         }

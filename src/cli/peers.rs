@@ -9,7 +9,7 @@ pub struct PeerArgs {
     /// URLs to listen on for other members [default: http://localhost:2380, unless something else listens there].
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub listen_peer_urls: Vec<String>,
-    /// URLs that other members are told.
+    /// Peer URLs to advertise to other members.
     #[arg(
         long,
         value_name = "URLS",
@@ -17,25 +17,25 @@ pub struct PeerArgs {
         default_value = "http://localhost:2380"
     )]
     pub initial_advertise_peer_urls: Vec<String>,
-    /// All members that the cluster begins with, NAME=URL each [default: this one].
+    /// Initial members of the cluster, each as NAME=URL [default: this one].
     #[arg(long, value_name = "NAME=URL,…", value_delimiter = ',')]
     pub initial_cluster: Vec<String>,
-    /// Whether this member founds the cluster with the others, or was added to one that exists.
+    /// Whether this member bootstraps a new cluster, or was added to an existing one.
     #[arg(long, value_enum, default_value_t = ClusterState::New)]
     pub initial_cluster_state: ClusterState,
-    /// Keeps clusters apart that begin with the same URLs.
+    /// Token that distinguishes clusters bootstrapped with the same URLs.
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// Certificate of the peer URLs, also shown to other members.
+    /// TLS certificate for the peer URLs, also presented to other members.
     #[arg(long, value_name = "FILE")]
     pub peer_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key of --peer-cert-file.
     #[arg(long, value_name = "FILE")]
     pub peer_key_file: Option<PathBuf>,
-    /// CA of the members' certificates: who comes without one is refused.
+    /// CA for peer certificates; peers without a valid certificate are rejected.
     #[arg(long, value_name = "FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
-    /// Refuse members without a certificate of that CA, as they are anyway.
+    /// Require peer certificates; implied by --peer-trusted-ca-file.
     #[arg(
         long,
         value_name = "BOOL",
@@ -47,10 +47,10 @@ pub struct PeerArgs {
         default_missing_value = "true"
     )]
     pub peer_client_cert_auth: bool,
-    /// Time between a leader's heartbeats, milliseconds.
+    /// Interval between the leader's heartbeats, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 100)]
     pub heartbeat_interval: u64,
-    /// Time after which another member takes over from a leader that is silent, milliseconds.
+    /// Time without a heartbeat after which another member takes over as leader, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 1000)]
     pub election_timeout: u64,
 }

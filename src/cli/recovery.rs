@@ -16,27 +16,27 @@ pub struct RecoveryArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum RecoveryCommand {
-    /// Take the cluster back to a snapshot, with this master as its only one.
+    /// Restore the cluster from a snapshot, with this master as its only member.
     ///
-    /// Nodes follow by themselves. The other masters stop; `xebec cluster rejoin` brings each back.
+    /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Restore {
-        /// A snapshot of a master.
+        /// Snapshot file of a master.
         file: PathBuf,
-        /// The server token of the snapshot's cluster, if this machine does not have it in DATA_DIR/server/token. Better given
-        /// in the environment than here.
+        /// Server token of the snapshot's cluster, if this machine does not have it in DATA_DIR/server/token. Prefer the
+        /// environment variable to the flag.
         #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
         token: Option<String>,
     },
-    /// Make this master the only one, with the data that it has: after the loss of a majority, or if all have new addresses.
+    /// Make this master the only member, keeping its data: after quorum is lost, or if all masters have new addresses.
     ///
-    /// Nodes follow by themselves. The other masters stop; `xebec cluster rejoin` brings each back.
+    /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Reset,
-    /// Join the cluster again with a master that a restore or reset left out, or that was removed.
+    /// Rejoin the cluster with a master that was removed, or excluded by a restore or reset.
     Rejoin {
-        /// A master of the cluster [default: the one that told this master to stop].
+        /// URL of a master of the cluster [default: the one that notified this master of the restore or reset].
         #[arg(long, value_name = "https://HOST:6443")]
         join: Option<String>,
-        /// From `xebec token create --role server` [default: one is made with this master's admin kubeconfig].
+        /// Join token, from `xebec token create --role server` [default: one is created with this master's admin kubeconfig].
         #[arg(long)]
         token: Option<String>,
     },

@@ -15,10 +15,10 @@ pub struct SecretsEncryptArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum SecretsEncryptCommand {
-    /// Show the keys, and how many Secrets lie in the datastore under each.
+    /// Show the encryption keys, and how many Secrets are encrypted with each.
     Status,
-    /// Make a new key and encrypt every Secret again under it.
+    /// Create a new key and re-encrypt every Secret with it.
     ///
-    /// May be interrupted at any point and called again: the old key is kept until nothing needs it.
+    /// Safe to interrupt and run again: the old key is kept until no Secret uses it.
     RotateKeys,
 }

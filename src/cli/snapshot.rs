@@ -10,16 +10,16 @@ use jiff::tz::TimeZone;
 /// Snapshots that a master takes by itself.
 #[derive(Args, Debug, Clone)]
 pub struct ScheduleArgs {
-    /// When this master saves a snapshot, in the machine's time zone: five fields of cron, `@daily`, or `@every 6h`.
+    /// Snapshot schedule, in the machine's time zone: a five-field cron expression, `@daily`, or `@every 6h`.
     #[arg(long, value_name = "SCHEDULE", default_value = "0 */12 * * *", value_parser = schedule)]
     pub etcd_snapshot_schedule_cron: Schedule,
-    /// Where it saves them [default: server/snapshots in the data directory].
+    /// Directory for scheduled snapshots [default: server/snapshots in the data directory].
     #[arg(long, value_name = "DIR")]
     pub etcd_snapshot_dir: Option<PathBuf>,
-    /// How many of them it keeps; 0 keeps all.
+    /// Number of scheduled snapshots to keep; 0 keeps all.
     #[arg(long, value_name = "NUMBER", default_value_t = 5)]
     pub etcd_snapshot_retention: usize,
-    /// Save no scheduled snapshots.
+    /// Disable scheduled snapshots.
     #[arg(long)]
     pub etcd_disable_snapshots: bool,
 }
@@ -28,7 +28,7 @@ fn schedule(text: &str) -> anyhow::Result<Schedule> {
     let schedule = Schedule::parse(text.trim(), TimeZone::try_system().unwrap_or(TimeZone::UTC))?;
     anyhow::ensure!(
         schedule.after(Timestamp::now()).is_some(),
-        "that time never comes"
+        "this schedule never fires"
     );
     Ok(schedule)
 }
@@ -42,11 +42,11 @@ pub struct SnapshotArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum SnapshotCommand {
-    /// Save the state of the master on this machine, or of the member at --endpoints, to a file. The store goes on meanwhile.
+    /// Save a snapshot of the master on this machine, or of the member at --endpoints. The store keeps serving.
     Save(SaveArgs),
-    /// Check a snapshot file and show what is in it.
+    /// Verify a snapshot file and show its status.
     Status(FileStatusArgs),
-    /// Make the data directory of a member of a new cluster from a snapshot file, as etcdutl does.
+    /// Create the data directory of a member of a new cluster from a snapshot file, as etcdutl does.
     ///
     /// For a master, use `xebec cluster restore`.
     ///
@@ -57,7 +57,7 @@ pub enum SnapshotCommand {
 
 #[derive(Args, Debug, Clone)]
 pub struct SaveArgs {
-    /// Where to; replaced if it is there already [default: on-demand-TIME.snapshot in the master's folder of snapshots].
+    /// File to write; overwritten if it exists [default: on-demand-TIME.snapshot in the master's snapshot directory].
     pub file: Option<PathBuf>,
     /// Data directory of the master to save from [default: the installed service's, or /var/lib/xebec].
     #[arg(long, value_name = "DIR", conflicts_with_all = ["endpoints", "cacert", "cert"])]
@@ -68,10 +68,10 @@ pub struct SaveArgs {
     /// CA of the member's certificate.
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// Certificate to show to it.
+    /// Client certificate.
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key of --cert.
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
 }
@@ -79,7 +79,7 @@ pub struct SaveArgs {
 #[derive(Args, Debug, Clone)]
 pub struct FileStatusArgs {
     pub file: PathBuf,
-    /// How it is shown.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = WriteOut::Simple)]
     pub write_out: WriteOut,
 }
@@ -98,7 +98,7 @@ pub struct RestoreArgs {
     /// Name of this member.
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// Directory to make; must be absent or empty [default: NAME.etcd].
+    /// Data directory to create; must be absent or empty [default: NAME.etcd].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Members of the new cluster and their peer URLs: NAME=URL,NAME=URL.
@@ -108,7 +108,7 @@ pub struct RestoreArgs {
         default_value = "default=http://localhost:2380"
     )]
     pub initial_cluster: String,
-    /// Tells clusters apart that are made from one file.
+    /// Token that distinguishes clusters restored from the same file.
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
     /// Peer URLs of this member.
@@ -119,10 +119,10 @@ pub struct RestoreArgs {
         default_value = "http://localhost:2380"
     )]
     pub initial_advertise_peer_urls: Vec<String>,
-    /// Do not compare the checksum at the end of the file (those of its blocks are compared all the same).
+    /// Do not verify the checksum at the end of the file (block checksums are still verified).
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// How much to raise the revision, so that no client has seen a newer one.
+    /// How much to increase the revision, so that no client has seen a newer one.
     #[arg(
         long,
         value_name = "N",

@@ -1,4 +1,4 @@
-//! Flags of `xebec store` that concern its state: room, history, a new beginning. Named as etcd's.
+//! Flags of `xebec store` for quota, compaction, corruption checks and `--force-new-cluster`. Named as etcd's.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use super::feature_gates::{self, FeatureGate};
 
 #[derive(Args, Debug, Clone)]
 pub struct StateArgs {
-    /// Size of the state in bytes above which writes are refused and the NOSPACE alarm is raised; 0 means the default
-    /// of 2 GiB, a negative number none.
+    /// Database size in bytes above which writes are rejected and the NOSPACE alarm is raised; 0 means the default of 2 GiB, a
+    /// negative number disables the quota.
     #[arg(
         long,
         value_name = "BYTES",
@@ -18,14 +18,14 @@ pub struct StateArgs {
         allow_negative_numbers = true
     )]
     pub quota_backend_bytes: i64,
-    /// Whether --auto-compaction-retention is a time or a number of revisions.
+    /// Whether --auto-compaction-retention is a duration or a number of revisions.
     #[arg(long, value_enum, default_value_t = CompactionMode::Periodic)]
     pub auto_compaction_mode: CompactionMode,
-    /// History to keep: hours or a time such as 30m; or a number of revisions. 0 turns automatic compaction off.
+    /// History to keep: hours, a duration such as 30m, or a number of revisions. 0 disables automatic compaction.
     #[arg(long, value_name = "RETENTION", default_value = "0")]
     pub auto_compaction_retention: String,
-    /// Time between two comparisons of the members' hashes by the leader, such as 1h; a member that differs raises the
-    /// CORRUPT alarm. 0 turns it off.
+    /// Interval between the leader's corruption checks, such as 1h; a member whose hash differs raises the CORRUPT alarm. 0
+    /// disables them.
     #[arg(
         long,
         visible_alias = "experimental-corrupt-check-time",
@@ -33,7 +33,7 @@ pub struct StateArgs {
         default_value = "0s"
     )]
     pub corrupt_check_time: String,
-    /// Compare this member's hash with the others' before it serves.
+    /// Compare this member's hash with the other members' before serving clients.
     #[arg(
         long,
         visible_alias = "experimental-initial-corrupt-check",
@@ -46,10 +46,10 @@ pub struct StateArgs {
         default_missing_value = "true"
     )]
     pub initial_corrupt_check: bool,
-    /// etcd's feature gates, as NAME=BOOL: InitialCorruptCheck is --initial-corrupt-check, the others change nothing.
+    /// etcd's feature gates, as NAME=BOOL: InitialCorruptCheck is --initial-corrupt-check, the others have no effect.
     #[arg(long, value_name = "GATES", value_delimiter = ',')]
     pub feature_gates: Vec<FeatureGate>,
-    /// Make this member's data a new cluster of one, after a majority was lost for good. Data is kept, ids are new.
+    /// Force a new single-member cluster from this member's data, after quorum is permanently lost. Data is kept, IDs are new.
     #[arg(
         long,
         value_name = "BOOL",
@@ -112,38 +112,16 @@ impl StateArgs {
 
 /// The value of a flag that is a time.
 pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
-    match text {
-        "0" => Some(Duration::ZERO),
-        _ => parse_duration(text),
-    }
-    .ok_or_else(|| anyhow::anyhow!("--{flag}: {text:?} is not a time such as 10m"))
+    parse_duration(text)
+        .ok_or_else(|| anyhow::anyhow!("--{flag}: {text:?} is not a duration such as 10m"))
 }
 
-/// A time as Go writes it: `1h30m`, `300ms`.
+/// A duration as Go writes it (`1h30m`, `300ms`), if it is not negative.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(digits);
-        let unit_end = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        let part = number.parse::<f64>().ok()? * seconds;
-        total = total.checked_add(Duration::try_from_secs_f64(part).ok()?)?;
-        rest = tail;
-    }
-    (!text.is_empty()).then_some(total)
+    component_helpers::parse_duration(text)
+        .ok()?
+        .try_into()
+        .ok()
 }
 
 #[cfg(test)]

@@ -10,35 +10,36 @@ use super::node_loss::time;
 
 #[derive(Args, Debug, Clone)]
 pub struct UpgradeArgs {
-    /// The version to change to: a .deb, an .rpm, a .tar.gz or the binary. Of several, each machine takes the first that it can run.
+    /// The version to install: a .deb, an .rpm, a .tar.gz or the binary. If several are given, each machine uses the first that it
+    /// can run.
     #[arg(value_name = "FILE", required_unless_present = "rollback")]
     pub files: Vec<PathBuf>,
-    /// Go back to what each machine ran before the last upgrade.
+    /// Roll back to the version that each machine ran before the last upgrade.
     #[arg(long, conflicts_with = "files")]
     pub rollback: bool,
     /// Check everything and print the plan; restart nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// The command that reaches a machine, as root or as a user with sudo, e.g. `ssh -l admin -i KEY`.
+    /// Command to connect to a machine, as root or as a user with sudo, e.g. `ssh -l admin -i KEY`.
     #[arg(
         long,
         value_name = "COMMAND",
         default_value = "ssh -o BatchMode=yes -o ConnectTimeout=10"
     )]
     pub ssh: String,
-    /// Leave this machine as it is; a node may then be down. May be repeated.
+    /// Skip this machine; a skipped node may be down. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub skip: Vec<String>,
-    /// How long a machine may take to be healthy again.
+    /// How long to wait for a machine to become healthy.
     #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = time)]
     pub timeout: Duration,
-    /// How long it must stay healthy before the next one begins.
+    /// How long a machine must stay healthy before the next one is upgraded.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time)]
     pub settle: Duration,
-    /// Save no snapshot first.
+    /// Do not save a snapshot first.
     #[arg(long)]
     pub no_snapshot: bool,
-    /// Go to an older version although the cluster uses something that it lacks.
+    /// Downgrade even if the cluster uses features that the older version does not support.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -1,4 +1,6 @@
 //! `xebec agent`: a worker that joins a cluster by a token and runs its pods.
+//!
+//! Upstream: `cmd/kubelet/app`.
 
 use std::fs::File;
 use std::net::IpAddr;
@@ -37,8 +39,8 @@ pub async fn run(args: AgentArgs) -> Result<()> {
         () = signals.received() => None,
         new = machine::address_changed(address, &health), if args.node_ip.is_none() => Some(new),
         ended = &mut agent => {
-            ended.context("the node agent")??;
-            bail!("the node agent has ended")
+            ended.context("the node agent failed")??;
+            bail!("the node agent exited unexpectedly")
         }
     };
     if new_address.is_none() {

@@ -1,4 +1,6 @@
 //! `xebec certificate`: the cluster's CA and keys, through the API of the masters, which do the work.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/certs.go`.
 
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ use crate::cli::ClusterArgs;
 use crate::cli::certificate::{CertificateArgs, CertificateCommand, StepArgs};
 use crate::masters::CERTIFICATES_PATH as PATH;
 
-/// A master that does not answer within this has not taken anything over.
-const MASTER_LIMIT: Duration = Duration::from_secs(5);
+/// A master that does not respond within this has not taken anything over.
+const MASTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What one master says.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -56,10 +58,10 @@ pub async fn run(args: CertificateArgs) -> Result<()> {
     }
 }
 
-const AFTER_CA: &str = "Both CAs are trusted. Give people new kubeconfigs, restart pods that read their CA only once, make new tokens \
-for whoever is to join; then `xebec certificate rotate-ca --finish`.";
-const AFTER_KEY: &str = "Tokens of both keys are believed. Pods have new ones within the hour; make those anew that were handed out for \
-longer; then `xebec certificate rotate-service-account-key --finish`.";
+const AFTER_CA: &str = "Both CAs are trusted. Distribute new kubeconfigs, restart pods that read the CA only once, and create new join tokens; then run \
+ `xebec certificate rotate-ca --finish`.";
+const AFTER_KEY: &str = "Tokens signed by either key are accepted. Pods get new tokens within an hour; reissue tokens with a longer lifetime, then run \
+ `xebec certificate rotate-service-account-key --finish`.";
 
 /// What the master at the end of this client says.
 pub async fn ask(client: &Client) -> Result<Certificates> {
@@ -67,7 +69,7 @@ pub async fn ask(client: &Client) -> Result<Certificates> {
     client
         .request(request)
         .await
-        .context("the API does not tell its certificates")
+        .context("failed to get the certificate status from the API")
 }
 
 /// Each master, and what it says if it does.
@@ -81,7 +83,10 @@ async fn all(
             let client = cluster.client_of(master.api_url.as_deref()?).await.ok()?;
             ask(&client).await.ok()
         };
-        let said = tokio::time::timeout(MASTER_LIMIT, ask).await.ok().flatten();
+        let said = tokio::time::timeout(MASTER_TIMEOUT, ask)
+            .await
+            .ok()
+            .flatten();
         (master.name, said)
     });
     Ok(join_all(asked).await)
@@ -91,19 +96,19 @@ async fn rotate(cluster: &ClusterArgs, client: &Client) -> Result<()> {
     let mut missed = Vec::new();
     for master in member::list(client).await?.members {
         let issued = async {
-            let url = master.api_url.as_deref().context("it does not live")?;
+            let url = master.api_url.as_deref().context("the master is down")?;
             let client = cluster.client_of(url).await?;
             let request = http::Request::post(format!("{PATH}/leaves")).body(Vec::new())?;
             Ok::<Certificates, anyhow::Error>(client.request(request).await?)
         };
         match issued.await {
-            Ok(_) => println!("{}: issued again", master.name),
+            Ok(_) => println!("{}: certificates reissued", master.name),
             Err(error) => missed.push(format!("{}: {error:#}", master.name)),
         }
     }
     match missed.is_empty() {
         true => Ok(()),
-        false => bail!("not on all masters: {}", missed.join("; ")),
+        false => bail!("failed on some masters: {}", missed.join("; ")),
     }
 }
 
@@ -120,8 +125,7 @@ async fn change(cluster: &ClusterArgs, client: &Client, what: &str, step: &StepA
         let behind: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
         if !behind.is_empty() {
             bail!(
-                "not finished: {} does not answer or has not taken the change over yet; see `xebec certificate status`, or add \
-                 --force",
+                "not finished: {} does not respond or has not applied the rotation yet; see `xebec certificate status`, or add --force",
                 behind.join(", ")
             );
         }

@@ -1,20 +1,23 @@
-//! `xebec check`: what this machine lacks for its role, each with the command that mends it. Changes nothing.
+//! `xebec check`: preflight checks for this machine's role, each failure with the command that fixes it. Changes nothing.
+//!
+//! Upstream: `cmd/kubeadm/app/preflight`.
 
 mod firewall;
 mod master;
 mod ports;
 
 use anyhow::{Result, ensure};
-use node::Lack;
+use disk_space::DiskSpace;
+use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::cli::node_agent::ProxyMode;
 use crate::machine;
 
 /// For the datastore with its reserve, and a few images.
-const LEAST_FREE_BYTES: u64 = 1 << 30;
+const MIN_FREE_BYTES: u64 = 1 << 30;
 
-type Check = fn(&Role) -> Vec<Lack>;
+type Check = fn(&Role) -> Vec<PreflightFailure>;
 
 const CHECKS: [(&str, Check); 6] = [
     ("programs", programs),
@@ -37,7 +40,7 @@ pub async fn report(role: &Role, all: bool) -> Result<()> {
             println!("ok       {name}");
         }
         errors.extend(lacks.iter().any(|lack| lack.is_fatal).then_some(name));
-        for Lack {
+        for PreflightFailure {
             is_fatal,
             what,
             fix,
@@ -55,21 +58,20 @@ pub async fn report(role: &Role, all: bool) -> Result<()> {
     Ok(())
 }
 
-fn programs(role: &Role) -> Vec<Lack> {
+fn programs(role: &Role) -> Vec<PreflightFailure> {
     role.node().map_or_else(Vec::new, |node| {
-        node::lacking_programs(
+        node::check_programs(
             node.container_runtime_endpoint.is_none(),
             node.proxy_mode == ProxyMode::Iptables,
         )
     })
 }
 
-fn kernel(role: &Role) -> Vec<Lack> {
-    role.node()
-        .map_or_else(Vec::new, |_| node::lacking_in_kernel())
+fn kernel(role: &Role) -> Vec<PreflightFailure> {
+    role.node().map_or_else(Vec::new, |_| node::check_kernel())
 }
 
-fn address(role: &Role) -> Vec<Lack> {
+fn address(role: &Role) -> Vec<PreflightFailure> {
     let (flag, is_given) = match role {
         Role::Server(args) => (
             "--advertise-address",
@@ -80,22 +82,22 @@ fn address(role: &Role) -> Vec<Lack> {
     if is_given || machine::default_address().is_ok() {
         return Vec::new();
     }
-    vec![Lack::fatal(
+    vec![PreflightFailure::fatal(
         "there is neither a default route nor exactly one address",
         format!("add {flag} IP"),
     )]
 }
 
-fn disk(role: &Role) -> Vec<Lack> {
+fn disk(role: &Role) -> Vec<PreflightFailure> {
     let mut folders = role.data_dir().ancestors();
-    let disk = folders.find_map(|folder| rustix::fs::statvfs(folder).ok());
-    let free = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    Vec::from_iter(free.filter(|free| *free < LEAST_FREE_BYTES).map(|free| {
+    let disk = folders.find_map(|folder| DiskSpace::of(folder).ok());
+    let free = disk.map(|disk| disk.bytes.available);
+    Vec::from_iter(free.filter(|free| *free < MIN_FREE_BYTES).map(|free| {
         let what = format!(
             "{} has only {} MiB free",
             role.data_dir().display(),
             free >> 20
         );
-        Lack::warning(what, "make room, or add --data-dir DIR")
+        PreflightFailure::warning(what, "free up space, or add --data-dir DIR")
     }))
 }

@@ -68,7 +68,7 @@ impl ClusterArgs {
         let ca = config
             .root_cert
             .and_then(|certificates| certificates.into_iter().next());
-        let ca = ca.with_context(|| format!("{} names no CA", self.path().display()))?;
+        let ca = ca.with_context(|| format!("{} contains no CA", self.path().display()))?;
         node::key_hash(&ca).map_err(anyhow::Error::msg)
     }
 }

@@ -6,7 +6,10 @@ use crate::cli::install::HaltArgs;
 use crate::{data_dir, machine};
 
 pub async fn run(HaltArgs { data_dir, purge }: HaltArgs) -> Result<()> {
-    ensure!(machine::is_root(), "ending containers needs root: use sudo");
+    ensure!(
+        machine::is_root(),
+        "stopping containers needs root: use sudo"
+    );
     if !data_dir.exists() {
         return Ok(());
     }

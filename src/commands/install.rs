@@ -1,4 +1,6 @@
 //! `xebec install`: binary, unit and configuration of a master or node, and its start. Run again, it changes only what differs.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,12 +15,12 @@ use crate::cli::{ClusterArgs, ServerArgs};
 use crate::data_disk::{DataDisk, Missing, VOLUMES};
 use crate::join_token::JoinToken;
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
-use crate::{config_file, data_dir, machine, patience};
+use crate::{config_file, data_dir, machine, poll};
 
 /// Image archives that packages bring.
 const IMAGES: &str = "/usr/share/xebec/images";
 const TOKEN: &str = "XEBEC_TOKEN=";
-const START_LIMIT: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// Each poll is a process, and work for PID 1.
 const SYSTEMD_POLL: Duration = Duration::from_secs(1);
 
@@ -33,21 +35,21 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     if !args.no_start && !args.skip_checks {
         check::report(role, false)
             .await
-            .context("nothing was installed (--skip-checks goes on)")?;
+            .context("nothing was installed (use --skip-checks to continue anyway)")?;
     }
-    let program = place_program(service)?;
+    let program = install_binary(service)?;
     let mut changed = !service.pid().is_some_and(|pid| {
         // The kernel adds "(deleted)" once the file was replaced.
         fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|runs| runs == Path::new(program))
     });
-    changed |= place_unit(service, program)?;
-    place(
+    changed |= install_unit(service, program)?;
+    install_file(
         &service.mounts_file(),
         mounts(role.data_dir())?.as_bytes(),
         0o644,
     )?;
     if let Some(settings) = &args.settings {
-        place_config(service, &config_file::render(service.role, settings))?;
+        install_config(service, &config_file::render(service.role, settings))?;
         changed = true;
     }
     if token.is_some() {
@@ -78,7 +80,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
             fs::rename(service.previous_config_file(), service.config_file())?;
             set_token(service, None)?;
             service.control(&["restart", "--no-block"])?;
-            bail!("{error}\nThe previous configuration is back.");
+            bail!("{error}\nThe previous configuration was restored.");
         }
         return Err(error);
     }
@@ -130,7 +132,7 @@ fn mounts(data_dir: &Path) -> Result<String> {
         .chain([&data_dir])
         .filter_map(|path| path.canonicalize().ok());
     let mut paths: BTreeSet<_> = resolved.collect();
-    // What lies below the data directory is named whether it exists yet or not.
+    // What is below the data directory is named whether it exists yet or not.
     paths.extend(parts);
     paths.insert(data_dir);
     let mut text = "# Written by `xebec install`.\n[Unit]\n".to_owned();
@@ -150,7 +152,7 @@ fn mounts(data_dir: &Path) -> Result<String> {
 }
 
 /// Keeps the one before it, to go back to.
-fn place_config(service: Service, text: &str) -> Result<()> {
+fn install_config(service: Service, text: &str) -> Result<()> {
     fs::create_dir_all(CONFIG_DIR)?;
     if let Ok(previous) = fs::read(service.config_file()) {
         atomic_file::write_private(&service.previous_config_file(), previous)?;
@@ -159,20 +161,20 @@ fn place_config(service: Service, text: &str) -> Result<()> {
 }
 
 /// The path that the service runs.
-fn place_program(service: Service) -> Result<&'static str> {
+fn install_binary(service: Service) -> Result<&'static str> {
     let own = std::env::current_exe()?;
     if own == Path::new(PACKAGED) && service.has_packaged_unit() {
         return Ok(PACKAGED);
     }
-    place(Path::new(LOCAL), &fs::read(own)?, 0o755)?;
+    install_file(Path::new(LOCAL), &fs::read(own)?, 0o755)?;
     Ok(LOCAL)
 }
 
 /// Whether the unit has changed.
-fn place_unit(service: Service, program: &str) -> Result<bool> {
+fn install_unit(service: Service, program: &str) -> Result<bool> {
     let file = service.unit_file();
     if program == LOCAL {
-        return place(&file, service.unit.as_bytes(), 0o644);
+        return install_file(&file, service.unit.as_bytes(), 0o644);
     }
     // One from before the package would hide the package's.
     let is_stale = fs::read_to_string(&file).is_ok_and(|unit| unit.contains(LOCAL));
@@ -184,7 +186,7 @@ fn place_unit(service: Service, program: &str) -> Result<bool> {
 }
 
 /// Writes a file if it differs; whether it did.
-fn place(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
+fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
     if fs::read(file).is_ok_and(|there| there == content) {
         return Ok(false);
     }
@@ -224,12 +226,12 @@ fn provide_images(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Starts the service anew, and waits until it is ready or has ended.
+/// Starts the service again, and waits until it is ready or has ended.
 pub(super) async fn start(service: Service) -> Result<()> {
     let (name, before) = (service.name(), service.property("InvocationID")?);
     println!("Starting {name}.");
     service.control(&["restart", "--no-block"])?;
-    let is_ready = patience::every(SYSTEMD_POLL, START_LIMIT, async || {
+    let is_ready = poll::every(SYSTEMD_POLL, START_TIMEOUT, async || {
         let [invocation, state] = service.properties(["InvocationID", "SubState"])?;
         ensure!(invocation != before);
         match state.as_str() {
@@ -240,7 +242,7 @@ pub(super) async fn start(service: Service) -> Result<()> {
     });
     let what = match is_ready.await {
         Ok(true) => return Ok(()),
-        Ok(false) => "has ended",
+        Ok(false) => "has exited",
         Err(_) => "is still starting",
     };
     bail!(
@@ -254,7 +256,7 @@ async fn greet(args: &ServerArgs) -> Result<()> {
     if !args.disable_agent {
         let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
         let client = cluster.client().await?;
-        patience::until(START_LIMIT, async || {
+        poll::until(START_TIMEOUT, async || {
             let nodes = status::nodes(&client).await?;
             let own = nodes
                 .iter()

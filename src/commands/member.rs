@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::cli::{MemberArgs, MemberCommand};
 use crate::masters::PATH;
 
-/// What a master answers about all of them.
+/// A master's response that lists all of them.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Members {
@@ -29,10 +29,10 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
-    /// Where its API answers, if it lives.
+    /// The URL of its API, if it is alive.
     #[serde(rename = "apiURL")]
     pub api_url: Option<String>,
-    /// Masters of the first release tell none.
+    /// Masters of the first release report none.
     pub version: Option<String>,
     pub votes: bool,
     pub leads: bool,
@@ -58,7 +58,7 @@ impl Member {
         }
     }
 
-    /// Where its API answers, as people are shown it.
+    /// The URL of its API, for display.
     pub fn api(&self) -> &str {
         self.api_url.as_deref().unwrap_or("<none>")
     }
@@ -71,7 +71,7 @@ pub async fn run(args: MemberArgs) -> Result<()> {
         MemberCommand::Remove { member } => {
             let left = remove(&client, member).await?;
             println!(
-                "Master {member} is removed. Its process ends; its Node goes with `kubectl delete node`."
+                "Master {member} was removed, and its process exits. Delete its Node with `kubectl delete node`."
             );
             left
         }
@@ -84,12 +84,12 @@ pub async fn run(args: MemberArgs) -> Result<()> {
     Ok(())
 }
 
-/// All masters, as the one that answers knows them.
+/// All masters, as the one that responds knows them.
 pub async fn list(client: &Client) -> Result<Members> {
     ask(client, Request::get(PATH).body(Vec::new())?).await
 }
 
-/// Removes a master by its id or name; answers those that are left.
+/// Removes a master by its id or name; returns those that are left.
 pub async fn remove(client: &Client, member: &str) -> Result<Members> {
     ask(
         client,
@@ -102,7 +102,7 @@ async fn ask(client: &Client, request: Request<Vec<u8>>) -> Result<Members> {
     match client.request(request).await {
         Ok(members) => Ok(members),
         Err(kube::Error::Api(status)) => bail!("{}", status.message),
-        Err(error) => Err(error).context("the API does not answer"),
+        Err(error) => Err(error).context("the API does not respond"),
     }
 }
 

@@ -44,7 +44,7 @@ async fn restore(master: &LocalMaster, file: PathBuf, token: Option<JoinToken>) 
     let commit = move || {
         let aside = prepared.commit()?;
         println!("The snapshot is restored, and this master is the cluster's only one.");
-        tell_what_follows(aside.as_deref());
+        print_next_steps(aside.as_deref());
         Ok(())
     };
     master.while_stopped(commit).await
@@ -55,16 +55,16 @@ async fn reset(master: &LocalMaster) -> Result<()> {
     let reset = move || {
         let aside = masters::reset_store(&server)?;
         println!("This master is the cluster's only one.");
-        tell_what_follows(Some(&aside));
+        print_next_steps(Some(&aside));
         Ok(())
     };
     master.while_stopped(reset).await
 }
 
-fn tell_what_follows(aside: Option<&Path>) {
+fn print_next_steps(aside: Option<&Path>) {
     if let Some(aside) = aside {
         println!(
-            "Its old data are in {}; delete them when all is well.",
+            "Its old data is in {}; delete it once the cluster is healthy.",
             aside.display()
         );
     }
@@ -74,14 +74,13 @@ fn tell_what_follows(aside: Option<&Path>) {
 async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<JoinToken>) -> Result<()> {
     let server = existing(master)?;
     let url = url.or_else(|| masters::successor(&server)).context(
-        "this master was not told of a restore or reset: name a master of the cluster with --join https://MASTER:6443",
+        "this master was not notified of a restore or reset: specify a master of the cluster with --join https://MASTER:6443",
     )?;
     let token = match token {
         Some(token) => token,
         None => make_token(&master.data_dir, &url).await.with_context(|| {
             format!(
-                "cannot make a token at {url}; name another master with --join, or give --token from `xebec token create \
-                 --role server`"
+                "cannot create a token at {url}; specify another master with --join, or pass --token from `xebec token create --role server`"
             )
         })?,
     };
@@ -107,7 +106,7 @@ fn existing(master: &LocalMaster) -> Result<PathBuf> {
     let server = master.server();
     ensure!(
         server.is_dir(),
-        "there is no master in {}: run this as root on a master, or name its --data-dir",
+        "there is no master in {}: run this as root on a master, or pass its --data-dir",
         master.data_dir.display()
     );
     Ok(server)

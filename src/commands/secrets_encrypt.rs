@@ -1,4 +1,4 @@
-//! `xebec secrets-encrypt`: the keys that Secrets lie under in the datastore. The server does the work.
+//! `xebec secrets-encrypt`: the keys that encrypt Secrets at rest. The server does the work.
 
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets::NOTHING};
@@ -13,8 +13,11 @@ const PLAIN: &str = "identity";
 pub async fn run(args: SecretsEncryptArgs) -> Result<()> {
     let client = args.cluster.client().await?;
     let (request, failed) = match args.command {
-        SecretsEncryptCommand::Status => (http::Request::get(PATH), "cannot tell the keys"),
-        SecretsEncryptCommand::RotateKeys => (http::Request::post(PATH), "the key was not changed"),
+        SecretsEncryptCommand::Status => (
+            http::Request::get(PATH),
+            "failed to get the encryption status",
+        ),
+        SecretsEncryptCommand::RotateKeys => (http::Request::post(PATH), "the key was not rotated"),
     };
     let text = client.request_text(request.body(Vec::new())?).await;
     let encryption: Value = serde_json::from_str(&text.context(failed)?)?;

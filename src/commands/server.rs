@@ -1,4 +1,6 @@
 //! `xebec server`: opens the store, starts the control plane on it, and a node agent beside them.
+//!
+//! Upstream: `cmd/kube-apiserver/app`.
 
 mod address;
 mod own_node;
@@ -10,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use api_server::{Pki, StoreTls, TASK_FIX};
+use api_server::TASK_FIX;
 use control_plane::{ControlPlane, ControlPlaneConfig, Leadership};
 use etcd_api::{Front, Options};
 use futures::FutureExt;
 use health::Health;
+use pki::{Pki, StoreTls};
 use raft_store::Store;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -41,7 +44,7 @@ struct Identified {
     health: Health,
     /// Those of its node, which are no reason to send API requests elsewhere.
     node_health: Health,
-    left_out: masters::LeftOut,
+    fenced: masters::Fenced,
 }
 
 /// Why a master that runs stops without an error.
@@ -84,7 +87,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         node_ip: args.node_ip.unwrap_or(advertise_address),
         health,
         node_health,
-        left_out: masters::LeftOut::default(),
+        fenced: masters::Fenced::default(),
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
@@ -111,14 +114,14 @@ async fn serve(
     keep_certificates(opened.pki.clone(), identified.health.clone(), &lifetime);
     let begun = tokio::select! {
         begun = start(args, identified, server, opened, &lifetime) => begun.map_err(Err),
-        why = masters::ended(&store, server, &identified.left_out) => Err(Err(why)),
+        why = masters::ended(&store, server, &identified.fenced) => Err(Err(why)),
         () = &mut moved => Err(Ok(End::NewAddress)),
         () = signals.received() => Err(Ok(End::Signal)),
     };
     let Running {
         control_plane,
         agent,
-        sign,
+        heartbeat,
     } = match begun {
         Ok(running) => running,
         Err(outcome) => {
@@ -132,7 +135,7 @@ async fn serve(
 
     let outcome = tokio::select! {
         () = signals.received() => Ok(End::Signal),
-        why = masters::ended(&store, server, &identified.left_out) => Err(why),
+        why = masters::ended(&store, server, &identified.fenced) => Err(why),
         () = &mut moved => Ok(End::NewAddress),
     };
     tracing::info!("stopping; a second signal stops at once");
@@ -142,7 +145,7 @@ async fn serve(
     let stop = async {
         lifetime.shutdown.cancel();
         // Clients go to another master, and another one leads, while this one still lets requests end.
-        let _ = sign.await;
+        let _ = heartbeat.await;
         store.hand_over().await;
         if let Some(agent) = agent {
             let _ = agent.await;
@@ -172,7 +175,7 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
         advertise_address: identified.advertise_address,
         peer_port: args.store_peer_port,
         client_port: args.store_client_port,
-        left_out: &identified.left_out,
+        fenced: &identified.fenced,
     };
     masters::complete_take_over(server)?;
     let bootstrap = masters::begin(args, server, &member).await?;
@@ -192,8 +195,8 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
 struct Running {
     control_plane: ControlPlane,
     agent: Option<JoinHandle<()>>,
-    /// Takes this master's sign of life away when it stops.
-    sign: JoinHandle<()>,
+    /// Takes this master's heartbeat away when it stops.
+    heartbeat: JoinHandle<()>,
 }
 
 /// What must end before the store is closed, however far a start came: a thread that held it longer than the process
@@ -225,7 +228,7 @@ async fn start(
         tls,
         settings,
     } = opened;
-    present_reset(args, identified, &store, &tls, lifetime);
+    notify_of_reset(args, identified, &store, &tls, lifetime);
     if args.store_client_port != 0 {
         serve_store(args, identified, &store, tls, lifetime).await?;
     }
@@ -235,7 +238,7 @@ async fn start(
     let name = &identified.node_name;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
-    let living = masters::follow_signs(store.clone(), health);
+    let living = masters::watch_heartbeats(store.clone(), health);
     let (snapshots, saving) =
         backups::schedule(&args.snapshots, &store, server, name, health).unzip();
     let extension = masters::Masters {
@@ -264,7 +267,7 @@ async fn start(
     let agent = async {
         settings.save(server)?;
         masters::keep_bundle(&store, server).await?;
-        follow_keys(&store, server, pki, health, lifetime);
+        watch_keys(&store, server, pki, health, lifetime);
         own_node::start(args, identified, &settings, &control_plane, stop)
     };
     let agent = match agent.await {
@@ -285,11 +288,11 @@ async fn start(
     Ok(Running {
         control_plane,
         agent,
-        sign: keep_sign(store, identified, api, stop.clone()),
+        heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })
 }
 
-fn present_reset(
+fn notify_of_reset(
     args: &ServerArgs,
     identified: &Identified,
     store: &Store,
@@ -299,9 +302,9 @@ fn present_reset(
     let api = SocketAddr::new(identified.advertise_address, args.https_port);
     let check = identified.health.check("reset-notice", TASK_FIX);
     let (server, stop) = (args.data_dir.join("server"), lifetime.shutdown.clone());
-    lifetime
-        .tasks
-        .spawn(masters::present_reset(store, server, tls, api, check, stop));
+    lifetime.tasks.spawn(masters::notify_of_reset(
+        store, server, tls, api, check, stop,
+    ));
 }
 
 /// From before the quorum on: the other members refuse a certificate that a step of the clock has made expire.
@@ -330,16 +333,16 @@ fn monitor_disk(store: &Store, server: &Path, health: &Health, lifetime: &Lifeti
     lifetime.tasks.spawn(monitor);
 }
 
-fn follow_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
+fn watch_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
     let (store, server) = (store.clone(), server.to_owned());
-    let follow = move || masters::follow_keys(store.clone(), server.clone(), pki.clone());
+    let watch_keys = move || masters::watch_keys(store.clone(), server.clone(), pki.clone());
     let check = health.check("master-keys", TASK_FIX);
     lifetime
         .tasks
-        .spawn(check.keep_running(lifetime.shutdown.clone(), follow));
+        .spawn(check.keep_running(lifetime.shutdown.clone(), watch_keys));
 }
 
-fn keep_sign(
+fn keep_heartbeat(
     store: Store,
     identified: &Identified,
     api: SocketAddr,
@@ -350,14 +353,14 @@ fn keep_sign(
         identified.health.check("master-lease", TASK_FIX),
     );
     tokio::spawn(check.supervise(stop.clone(), move || {
-        masters::keep_sign(store.clone(), name.clone(), api, stop.clone()).map(anyhow::Ok)
+        masters::keep_heartbeat(store.clone(), name.clone(), api, stop.clone()).map(anyhow::Ok)
     }))
 }
 
 async fn catch_up_on_keys(store: &Store, server: &Path, pki: &Pki) -> Result<()> {
     if masters::adopt(store, server).await? {
         tracing::info!(
-            "the cluster's CA or keys were changed while this master was down: taking them over"
+            "the cluster's CA or keys were rotated while this master was down: loading them"
         );
         pki.reload()?;
     }
@@ -376,7 +379,7 @@ async fn serve_store(
     let listener = tokio::net::TcpListener::bind(address).await;
     let listener = listener.with_context(|| {
         format!(
-            "cannot listen on {address} for clients of the store: another port with --store-client-port, 0 for none"
+            "cannot listen on {address} for clients of the store: choose another --store-client-port, or 0 to disable it"
         )
     })?;
     let front = Front::new(store.clone(), Options::default(), lifetime.shutdown.clone());

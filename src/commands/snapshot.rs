@@ -41,10 +41,15 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
 
 async fn save(given: SaveArgs) -> Result<()> {
     let args = of_master::fill_in(given.clone()).await?;
-    let file = args.file.as_deref().context("name the FILE to save to")?;
+    let file = args
+        .file
+        .as_deref()
+        .context("specify the FILE to save to")?;
     let mut client = MaintenanceClient::new(connect(&args).await?);
-    let answer = client.snapshot(pb::SnapshotRequest {}).await;
-    let stream = answer.context("the member gives no snapshot")?.into_inner();
+    let response = client.snapshot(pb::SnapshotRequest {}).await;
+    let stream = response
+        .context("the snapshot request failed")?
+        .into_inner();
     let status = backups::save(file, stream.map_ok(|part| part.blob).err_into()).await?;
     eprintln!(
         "Snapshot saved at {}: revision {}, {}",

@@ -56,7 +56,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
 
 async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     let response = tokio::time::timeout(TIMEOUT, request).await;
-    response.context("the API does not answer")?
+    response.context("the API does not respond")?
 }
 
 /// Fails unless the master is ready.
@@ -90,7 +90,7 @@ async fn show(mut cluster: ClusterArgs) -> Result<()> {
                 .await;
             }
             Err(error) => {
-                println!("API: does not answer");
+                println!("API: does not respond");
                 let cause = error.root_cause();
                 problems.add("API", format_args!("{cause}. Fix: {}", local.api_fix()));
             }

@@ -1,4 +1,6 @@
 //! `xebec store`: the datastore alone, behind etcd's v3 gRPC API and under etcd's own flags.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed`.
 
 mod cluster;
 
@@ -11,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::StoreArgs;
-use crate::cli::etcd_line::Heard;
+use crate::cli::etcd_line::FlagNotices;
 use crate::cli::state::duration;
 use crate::process::{StopSignals, notify_ready, notify_stopping};
 use crate::{logging, pem_file};
@@ -21,7 +23,7 @@ const LARGEST_MAX_REQUEST_BYTES: usize = raft_store::limits::PEER_FRAME_BYTES / 
 
 pub async fn run(args: StoreArgs) -> Result<()> {
     logging::init(&args.log)?;
-    tell(&args.heard);
+    log_notices(&args.notices);
     let listeners = listeners(&args)?;
     let tls = tls(&args)?;
     let mut signals = StopSignals::install()?;
@@ -38,7 +40,7 @@ pub async fn run(args: StoreArgs) -> Result<()> {
         && let Err(error) = store.check_against_others().await
     {
         store.shutdown().await;
-        return Err(error).context("this member does not hold what others hold");
+        return Err(error).context("the initial corruption check failed");
     }
     if let Some(interval) = corrupt_check {
         tokio::spawn(store.clone().watch_for_corruption(interval));
@@ -68,7 +70,7 @@ pub async fn run(args: StoreArgs) -> Result<()> {
         () = ready => None,
         why = store.ended() => Some(why),
         Some(ended) = servers.join_next() => {
-            ended?.context("serving clients")?;
+            ended?.context("failed to serve clients")?;
             None
         }
     };
@@ -88,13 +90,13 @@ pub async fn run(args: StoreArgs) -> Result<()> {
 }
 
 /// What became of flags that only etcd has a use for.
-fn tell(heard: &Heard) {
-    for warning in &heard.warnings {
+fn log_notices(notices: &FlagNotices) {
+    for warning in &notices.warnings {
         tracing::warn!("{warning}");
     }
-    if !heard.ignored.is_empty() {
-        let flags = heard.ignored.join(", ");
-        tracing::info!(flags, "these flags of etcd's change nothing here");
+    if !notices.ignored.is_empty() {
+        let flags = notices.ignored.join(", ");
+        tracing::info!(flags, "these etcd flags have no effect");
     }
 }
 
@@ -213,7 +215,7 @@ fn wrong(url: &str) -> String {
 fn tls(args: &StoreArgs) -> Result<Option<Arc<rustls::ServerConfig>>> {
     let (Some(cert_file), Some(key_file)) = (args.cert_file.clone(), args.key_file.clone()) else {
         if args.cert_file.is_some() || args.key_file.is_some() {
-            bail!("--cert-file and --key-file go together");
+            bail!("--cert-file and --key-file must be set together");
         }
         return Ok(None);
     };

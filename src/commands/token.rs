@@ -1,4 +1,6 @@
 //! `xebec token`: bootstrap tokens, kept as Secrets in `kube-system` in the form that kubeadm gives them.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/token.go`.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +65,7 @@ fn expiration(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>> {
     if ttl == "0" {
         return Ok(None);
     }
-    let wrong = || format!("--ttl: {ttl:?} is no time like 30m or 24h");
+    let wrong = || format!("--ttl: {ttl:?} is not a duration such as 30m or 24h");
     let ttl: SignedDuration = ttl.parse().with_context(wrong)?;
     if ttl <= SignedDuration::ZERO {
         bail!(wrong());
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_told_in_one_unit() {
+    fn remaining_time_is_shown_in_one_unit() {
         let now = Timestamp::from_second(0).unwrap();
         assert_eq!(time_left(None, now), "<forever>");
         assert_eq!(time_left(Some("1970-01-01T23:00:00Z"), now), "23h");

@@ -1,4 +1,6 @@
-//! `xebec uninstall`: undoes `xebec install`. The configuration goes last, so that a run that broke off can be repeated.
+//! `xebec uninstall`: undoes `xebec install`. The configuration goes last, so that a run that was interrupted can be repeated.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/reset.go`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,15 +11,15 @@ use super::{halt, member};
 use crate::cli::ClusterArgs;
 use crate::cli::install::{HaltArgs, UninstallArgs};
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
-use crate::{machine, patience};
+use crate::{machine, poll};
 
-const LEAVE_LIMIT: Duration = Duration::from_secs(20);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub async fn run(UninstallArgs { purge }: UninstallArgs) -> Result<()> {
     ensure!(machine::is_root(), "uninstalling needs root: use sudo");
     let services: Vec<_> = Service::configured().collect();
     if services.is_empty() {
-        println!("No service of Xebec is installed here.");
+        println!("No Xebec service is installed on this machine.");
     }
     for service in services {
         remove(service, purge).await?;
@@ -30,7 +32,8 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     let data_dir = service.data_dir()?;
     if purge && service == Service::SERVER && service.pid().is_some() {
         leave_cluster(&data_dir).await.context(
-            "nothing was removed, since this master could not leave its cluster (to go on: systemctl stop xebec-server)",
+            "nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: systemctl stop \
+             xebec-server)",
         )?;
     }
     let has_own_unit = service.unit_file().exists();
@@ -68,11 +71,12 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         // Only empty ones go.
         let _ = [Path::new(CONFIG_DIR), &data_dir].map(std::fs::remove_dir);
         println!(
-            "{name} is removed with its data. If its cluster goes on: kubectl delete node NAME"
+            "{name} and its data were removed. If the cluster still exists, run: kubectl delete node NAME"
         );
     } else {
         println!(
-            "{name} and its pods are stopped. {CONFIG_DIR} and {} stay: `xebec install {}` goes on with them, `xebec uninstall --purge` deletes them.",
+            "{name} and its pods are stopped. {CONFIG_DIR} and {} are kept: `xebec install {}` reuses them, `xebec uninstall \
+             --purge` deletes them.",
             data_dir.display(),
             service.role
         );
@@ -84,7 +88,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
 async fn leave_cluster(data_dir: &Path) -> Result<()> {
     let cluster = ClusterArgs::at(data_dir);
     let client = cluster.client().await?;
-    let masters = patience::until(Duration::ZERO, async || member::list(&client).await).await?;
+    let masters = poll::until(Duration::ZERO, async || member::list(&client).await).await?;
     let own = &masters.own.id;
     if masters
         .members
@@ -97,9 +101,9 @@ async fn leave_cluster(data_dir: &Path) -> Result<()> {
     let mut others = masters.members.iter().filter(|master| master.id != *own);
     let other = others.find_map(|master| master.api_url.as_deref());
     let other = cluster
-        .client_of(other.context("no other master runs")?)
+        .client_of(other.context("no other master is running")?)
         .await?;
-    patience::until(LEAVE_LIMIT, async || {
+    poll::until(LEAVE_TIMEOUT, async || {
         if member::list(&other)
             .await?
             .members

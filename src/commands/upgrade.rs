@@ -1,4 +1,6 @@
 //! `xebec upgrade`: changes the version of every machine, one at a time. It keeps no state of its own: run again, it finds what is left.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/upgrade`.
 
 mod change;
 mod features;
@@ -13,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
 
 use crate::cli::upgrade::UpgradeArgs;
-use crate::patience::until;
+use crate::poll::until;
 use crate::version;
 use change::Change;
 use health::Cluster;
@@ -25,11 +27,11 @@ const UNCHANGED: &str = "nothing was changed";
 
 pub async fn run(args: UpgradeArgs) -> Result<()> {
     for file in &args.files {
-        ensure!(file.is_file(), "{} is no file", file.display());
+        ensure!(file.is_file(), "{} is not a file", file.display());
     }
     let cluster = until(Duration::ZERO, async || {
         let cluster = Cluster::find(&args.cluster, &args.skip).await?;
-        cluster.are_well(|_| true).await.map(|()| cluster)
+        cluster.are_healthy(|_| true).await.map(|()| cluster)
     });
     let cluster = cluster.await.context(UNCHANGED)?;
     let machines = cluster
@@ -44,7 +46,7 @@ pub async fn run(args: UpgradeArgs) -> Result<()> {
         .collect();
     let _locked = remotes
         .first()
-        .context("--skip leaves no machine")?
+        .context("--skip excludes every machine")?
         .lock()
         .await
         .context(UNCHANGED)?;
@@ -69,11 +71,11 @@ async fn upgrade(args: &UpgradeArgs, cluster: &Cluster, remotes: &[Remote<'_>]) 
     if args.dry_run {
         return Ok(());
     }
-    prepare_way_back(args, &changes).await.context(UNCHANGED)?;
+    prepare_rollback(args, &changes).await.context(UNCHANGED)?;
     for (done, change) in changes.iter().enumerate() {
-        if let Err(doubt) = change.carry_out(cluster, args).await {
+        if let Err(failure) = change.carry_out(cluster, args).await {
             bail!(
-                "stopped after {done} of {} machines: {doubt:#}\nThe same command goes on; `xebec upgrade --rollback` goes back.",
+                "stopped after {done} of {} machines: {failure:#}\nRun the same command to resume, or `xebec upgrade --rollback` to roll back.",
                 changes.len()
             );
         }
@@ -82,7 +84,7 @@ async fn upgrade(args: &UpgradeArgs, cluster: &Cluster, remotes: &[Remote<'_>]) 
     Ok(())
 }
 
-/// Brings the new version to every machine and judges the whole change, before any machine restarts.
+/// Copies the new version to every machine and validates the whole change, before any machine restarts.
 async fn plan<'a>(
     args: &UpgradeArgs,
     cluster: &Cluster,
@@ -114,7 +116,7 @@ async fn plan<'a>(
         .all(|change| change.to.version == changes[0].to.version);
     ensure!(
         args.rollback || is_one_version,
-        "the files are of different versions"
+        "the files contain different versions"
     );
     if !args.force {
         let steps: BTreeSet<_> = changes
@@ -132,23 +134,23 @@ async fn plan<'a>(
 
 /// The first file that runs on the machine; without files, its version before.
 async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     for file in files {
         match remote.stage(Some(file)).await {
             Ok(build) => return Ok(build),
-            Err(error) => refusals.push(format!("{} does not run: {error:#}", file.display())),
+            Err(error) => rejections.push(format!("{} does not run: {error:#}", file.display())),
         }
     }
-    ensure!(refusals.is_empty(), "{}", refusals.join("\n"));
+    ensure!(rejections.is_empty(), "{}", rejections.join("\n"));
     remote.stage(None).await
 }
 
-async fn prepare_way_back(args: &UpgradeArgs, changes: &[Change<'_>]) -> Result<()> {
+async fn prepare_rollback(args: &UpgradeArgs, changes: &[Change<'_>]) -> Result<()> {
     let mut remotes = changes.iter().map(|change| change.remote);
     if !args.no_snapshot && remotes.clone().any(|remote| remote.machine.is_master) {
         let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
         let (remote, url) = found.context(
-            "a snapshot needs a master with a --store-client-port; --no-snapshot goes on without",
+            "a snapshot needs a master with a --store-client-port; use --no-snapshot to continue without one",
         )?;
         let file = remote.run(&["snapshot", url]).await?;
         println!("{}: saved {file}", remote.machine.name);

@@ -9,13 +9,15 @@ use serde_json::{Map, Value};
 
 /// Reads `text` again, of which YAML made `typed`, with every number and truth value as a string.
 pub fn as_written(text: &str, typed: &Value) -> Result<Value, serde_saphyr::Error> {
-    serde_saphyr::with_deserializer_from_str(text, |document| Shaped(typed).deserialize(document))
+    serde_saphyr::with_deserializer_from_str(text, |document| {
+        TypedSeed(typed).deserialize(document)
+    })
 }
 
 /// The parser gives a scalar's text only to a caller who knows that a scalar comes.
-struct Shaped<'a>(&'a Value);
+struct TypedSeed<'a>(&'a Value);
 
-impl<'de> DeserializeSeed<'de> for Shaped<'_> {
+impl<'de> DeserializeSeed<'de> for TypedSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
@@ -28,7 +30,7 @@ impl<'de> DeserializeSeed<'de> for Shaped<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Shaped<'_> {
+impl<'de> Visitor<'de> for TypedSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -37,7 +39,7 @@ impl<'de> Visitor<'de> for Shaped<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = from.next_element_seed(Shaped(&self.0[items.len()]))? {
+        while let Some(item) = from.next_element_seed(TypedSeed(&self.0[items.len()]))? {
             items.push(item);
         }
         Ok(Value::Array(items))
@@ -46,7 +48,7 @@ impl<'de> Visitor<'de> for Shaped<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
         let mut entries = Map::new();
         while let Some(name) = from.next_key::<String>()? {
-            let value = from.next_value_seed(Shaped(&self.0[&name]))?;
+            let value = from.next_value_seed(TypedSeed(&self.0[&name]))?;
             entries.insert(name, value);
         }
         Ok(Value::Object(entries))

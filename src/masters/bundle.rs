@@ -6,11 +6,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use api_server::{CA_RETIRED, ENCRYPTION_KEY_FILE, ROTATED_FILES, RotatedFiles};
+use api_server::ENCRYPTION_KEY_FILE;
 use atomic_file::write_private;
+use pki::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
 use serde::{Deserialize, Serialize};
 
-/// The files. One that is not there is not handed over; a further one is a further row.
+/// The files. One that is not there is not handed over; an additional one is a further row.
 const FILES: &[&str] = &[
     "tls/ca.crt",
     "tls/ca.key",
@@ -58,12 +59,16 @@ impl Bundle {
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self> {
-        let bundle: Self = serde_json::from_slice(bytes).context("the masters' keys")?;
+        let bundle: Self =
+            serde_json::from_slice(bytes).context("cannot parse the cluster keys")?;
         for name in NEEDED {
-            ensure!(bundle.0.contains_key(name), "the masters' keys lack {name}");
+            ensure!(
+                bundle.0.contains_key(name),
+                "the cluster keys are missing {name}"
+            );
         }
         if let Some(name) = bundle.0.keys().find(|name| !FILES.contains(&&***name)) {
-            bail!("the cluster's masters are of a newer version: this one does not know {name}");
+            bail!("the cluster's masters run a newer version: this one does not know {name}");
         }
         Ok(bundle)
     }
@@ -99,7 +104,7 @@ impl Bundle {
         Ok(files)
     }
 
-    /// The same bundle with these in the place of what it has of them.
+    /// The same bundle with these files replaced.
     pub fn with_rotated(mut self, files: &RotatedFiles) -> Self {
         for name in ROTATED_FILES {
             let path = format!("tls/{name}");
@@ -199,8 +204,8 @@ pub fn complete(server: &Path) -> Result<()> {
 
 /// Whether one of the certificates has this hash of its public key.
 pub fn knows_ca(pem: &str, hash: &[u8; 32]) -> bool {
-    let mut hashes = api_server::certificates(pem).into_iter();
-    hashes.any(|one| node::pem_key_hash(one.as_bytes()).as_ref() == Ok(hash))
+    let mut hashes = pki::certificates(pem).into_iter();
+    hashes.any(|one| node::pem_key_hash(one.as_bytes()).is_ok_and(|found| found == *hash))
 }
 
 #[cfg(test)]

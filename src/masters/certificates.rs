@@ -1,21 +1,22 @@
-//! The API under `/xebec/certificates`: GET tells this master's CAs and keys, POST changes them, for all masters at once, or
+//! The API under `/xebec/certificates`: GET lists this master's CAs and keys, POST rotates them, for all masters at once, or
 //! issues this master's own certificates again. For administrators: no default role names the path.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
 
 use api_machinery::{Reason, Status};
-use api_server::{Extension, ExtensionRequest, Pki, Rotated, RotationError, RotationStep, rotate};
+use api_server::{Extension, ExtensionRequest};
 use async_trait::async_trait;
 use http::Method;
+use pki::{Pki, Rotated, RotationError, RotationStep, rotate};
 use raft_store::Store;
 use serde_json::Value;
 
-use super::kept;
+use super::stored_keys;
 
 pub const PATH: &str = "/xebec/certificates";
 
-/// Answers for this master's certificates.
+/// The handler for this master's certificates.
 pub struct CertificatesApi {
     pub store: Store,
     /// `DATA_DIR/server`
@@ -35,7 +36,7 @@ impl Extension for CertificatesApi {
             (&Method::GET, []) => self.status(),
             (&Method::POST, ["leaves"]) => {
                 self.pki.issue_again().map_err(Status::internal_error)?;
-                tracing::info!("this master's certificates were issued again");
+                tracing::info!("reissued this master's certificates");
                 self.status()
             }
             (&Method::POST, [what, step]) => {
@@ -67,12 +68,16 @@ impl CertificatesApi {
         let mut reloads = self.pki.reloads();
         reloads.mark_unchanged();
         let change = |files: &_| rotate(files, what, step, SystemTime::now());
-        let changed = kept::replace(&self.store, &self.server, change).await;
+        let changed = stored_keys::replace(&self.store, &self.server, change).await;
         changed
             .map_err(|error| Status::service_unavailable(format!("{error:#}")))?
             .map_err(refused)?;
-        tracing::info!(?what, ?step, "the cluster's CA or key was changed");
-        // This master follows as all do; the answer tells the state after it.
+        tracing::info!(
+            ?what,
+            ?step,
+            "rotated the cluster's CA or service-account key"
+        );
+        // This master applies the change as all do; the response shows the state after it.
         let _ = reloads.changed().await;
         self.status()
     }

@@ -23,7 +23,7 @@ const FIX_CORRUPT: &str = "replace that master, and run `etcdctl alarm disarm` (
 
 /// Reports until `stop`.
 pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: CancellationToken) {
-    let check = health.check("disk", "look at the disk of the data directory");
+    let check = health.check("disk", "check the disk of the data directory");
     let work = || async {
         tokio::join!(
             report(&store, &server, &check),
@@ -60,10 +60,7 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     let path = server.display();
     if disk.age > STALE_AFTER {
         let cause = format!("the disk of {path} has not responded for {STALE_AFTER:?}");
-        return Some((
-            cause,
-            "look at that disk, and at the kernel's log".to_owned(),
-        ));
+        return Some((cause, "check that disk, and the kernel log".to_owned()));
     }
     if !disk.is_low {
         return None;
@@ -75,9 +72,9 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     let effect = match (disk.is_waiting, disk.blocks_writes) {
         (true, _) => "this master cannot write at all",
         (false, true) => {
-            "the store is out of space, and takes only deletions and updates of workloads"
+            "the store is out of space, and accepts only deletions and updates of workloads"
         }
-        (false, false) => "this master has stepped back, and the others go on",
+        (false, false) => "this master has stepped down, and the others continue",
     };
     Some((
         format!(
@@ -120,7 +117,7 @@ async fn clear_alarms_of_removed(store: &Store) {
                 && is_removed(member_id)
                 && let Err(error) = store.alarm_deactivate(member_id, kind).await
             {
-                tracing::debug!(%error, "cannot disarm the alarm of a removed master");
+                tracing::debug!(%error, "failed to disarm the alarm of a removed master");
             }
         }
     }
@@ -183,7 +180,7 @@ mod tests {
         says(|d| d.age = Duration::from_secs(9), "has not responded");
         says(
             |d| d.is_low = true,
-            "(0 MiB, 0 inodes free): this master has stepped back",
+            "(0 MiB, 0 inodes free): this master has stepped down",
         );
         says(
             |d| (d.is_low, d.blocks_writes) = (true, true),

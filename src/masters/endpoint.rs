@@ -16,18 +16,18 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::bundle::Bundle;
-use super::join::{JoinAnswer, JoinRequest};
+use super::join::{JoinRequest, JoinResponse};
 use super::settings::ClusterSettings;
-use super::{PATH, seal};
+use super::{PATH, encryption};
 use crate::backups;
 use crate::join_token::BootstrapToken;
 
 /// A member that takes no connection within this is not running.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// As whom tokens of masters are known.
 const JOINING_USER: &str = "system:bootstrap:";
 
-/// Answers for the masters, on each of them.
+/// The handler of `/xebec/masters`, on each master.
 pub struct Masters {
     pub store: Store,
     /// `DATA_DIR/server`
@@ -141,13 +141,14 @@ impl Masters {
             .any(|member| member.id == own && member.peer_urls.is_empty())
         {
             return Err(refused(
-                "this master listens for no others: it runs with --store-peer-port 0",
+                "this master accepts no peers: it runs with --store-peer-port 0",
             ));
         }
         super::node_name::check(&self.store, &master.name, request.headers).await?;
         let members = self.add(&master).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
-        let sealed = seal::seal(&secret, &bundle.to_json()).map_err(Status::internal_error)?;
+        let encrypted =
+            encryption::encrypt(&secret, &bundle.to_json()).map_err(Status::internal_error)?;
         let named = members.into_iter().flat_map(|member| {
             let name = member.name;
             let urls = member.peer_urls.into_iter();
@@ -156,17 +157,17 @@ impl Masters {
         tracing::info!(
             name = master.name,
             peer_url = master.peer_url,
-            "a further master joins"
+            "an additional master is joining"
         );
         super::warn_about_two(&self.store);
-        let answer = JoinAnswer {
-            sealed: hex::encode(sealed),
+        let response = JoinResponse {
+            encrypted: hex::encode(encrypted),
             members: named.collect(),
         };
-        serde_json::to_value(answer).map_err(Status::internal_error)
+        serde_json::to_value(response).map_err(Status::internal_error)
     }
 
-    /// Adds the master, or takes it as the one that was added before and broke off.
+    /// Adds the master, or takes it as the one that was added before and was interrupted.
     async fn add(&self, master: &JoinRequest) -> Result<Vec<Member>, Status> {
         let members = self.members().await?;
         let at_url = |member: &&Member| member.peer_urls.contains(&master.peer_url);
@@ -216,7 +217,7 @@ fn token_secret(request: &ExtensionRequest<'_>) -> Result<String, Status> {
         .and_then(|value| value.split_once(' '))
         .and_then(|(_, token)| token.trim().parse::<BootstrapToken>().ok());
     let bearer = bearer.filter(|token| request.user.name == format!("{JOINING_USER}{}", token.id));
-    let bearer = bearer.ok_or_else(|| refused("masters join with a token of their own"))?;
+    let bearer = bearer.ok_or_else(|| refused("a master must join with a bootstrap token"))?;
     Ok(bearer.secret)
 }
 
@@ -227,7 +228,7 @@ async fn runs(member: &Member) -> bool {
             .rsplit_once("://")
             .map_or(url.as_str(), |(_, rest)| rest);
         let connected = TcpStream::connect(address.trim_end_matches('/'));
-        if let Ok(Ok(_)) = tokio::time::timeout(SIGN_OF_LIFE, connected).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, connected).await {
             return true;
         }
     }
@@ -244,7 +245,7 @@ fn status(error: Error) -> Status {
             Status::service_unavailable(error.to_string())
         }
         Error::NotEnoughStarted => Status::service_unavailable(
-            "another master is joining that has not started yet, or too many are down",
+            "another master is still joining, or too many masters are down",
         ),
         Error::MemberNotFound => Status::new(404, Reason::NotFound, error.to_string()),
         error => refused(error.to_string()),

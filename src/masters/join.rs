@@ -1,23 +1,25 @@
 //! How a server begins: as what its data directory says, as the first master of a new cluster, or by joining one.
 //!
 //! A master that joins trusts the cluster by the hash in its token, before anything secret is sent. It is given the masters'
-//! keys sealed under the token's secret, and becomes a member of the store. A join that broke off is repeated whole.
+//! keys encrypted with the token's secret, and becomes a member of the store. A join that was interrupted is repeated whole.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/phases/join`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use api_server::CA_RETIRED;
 use atomic_file::write_private;
 use http::header::CONTENT_TYPE;
 use kube::config::AuthInfo;
+use pki::CA_RETIRED;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, knows_ca};
 use super::member::{Member, peer_url};
-use super::settings::Given;
-use super::{kept, rejoin, reset, seal, staging};
+use super::settings::SettingFlags;
+use super::{encryption, rejoin, reset, staging, stored_keys};
 use crate::cli::ServerArgs;
 use crate::join_token::JoinToken;
 
@@ -35,15 +37,16 @@ pub struct JoinRequest {
     pub peer_url: String,
     /// The cluster must have these.
     #[serde(default)]
-    pub settings: Given,
+    pub settings: SettingFlags,
 }
 
 /// What it is given.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct JoinAnswer {
-    /// The masters' keys, sealed under the token's secret; hexadecimal digits.
-    pub sealed: String,
+pub struct JoinResponse {
+    /// The masters' keys, encrypted with the token's secret; hexadecimal digits.
+    #[serde(rename = "sealed")]
+    pub encrypted: String,
     /// Name and peer URL of every member.
     pub members: Vec<(String, String)>,
 }
@@ -55,7 +58,7 @@ pub struct Joined {
     members: Vec<(String, String)>,
 }
 
-/// Finds out how this server begins, joins if it is to, and answers how its member does.
+/// Finds out how this server begins, joins if it is to, and returns how its member does.
 pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Result<Bootstrap> {
     staging::finish(server)?;
     if let Some(joined) = rejoin::carry_out(args, server, member).await? {
@@ -77,12 +80,12 @@ pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Res
         (true, _, _) if !has_keys => {
             let token = token.with_context(|| {
                 format!(
-                    "{} has a store, but not the keys that belong to it: they lie in the store under the server token, so give \
-                     that with --token (it was in DATA_DIR/server/token)",
+                    "{} has a store, but not its keys: they are in the store, encrypted with the server token, so pass that with \
+                     --token (it was in DATA_DIR/server/token)",
                     server.display()
                 )
             })?;
-            kept::recover(server, &token).await?;
+            stored_keys::recover(server, &token).await?;
             Ok(Bootstrap::Alone)
         }
         (true, _, Some(joined)) => Ok(joined.bootstrap()),
@@ -92,20 +95,18 @@ pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Res
         }
         (false, Some(first), _) => {
             let token = token.context(
-                "--join needs --token: make one with `xebec token create --role server` on a master",
+                "--join needs --token: create one with `xebec token create --role server` on a master",
             )?;
             Ok(join(args, first, &token, server, member).await?.bootstrap())
         }
         (false, None, Some(joined)) if joined.complete => Ok(joined.bootstrap()),
         (false, None, Some(_)) => bail!(
-            "the join of this master broke off: give --join and --token again, or remove {}",
+            "this master's join was interrupted: pass --join and --token again, or remove {}",
             server.display()
         ),
         (false, None, None) => {
             if token.is_some() {
-                bail!(
-                    "--token says which cluster to join, but not where it is: give --join https://MASTER:6443"
-                );
+                bail!("--token needs --join: add --join https://MASTER:6443");
             }
             Ok(Bootstrap::Alone)
         }
@@ -147,8 +148,8 @@ fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     let Ok(ca) = read("ca.crt") else {
         return Ok(());
     };
-    let found = node::pem_key_hash(ca.as_bytes()).map_err(anyhow::Error::msg)?;
-    // Tokens that are kept for ever name the cluster by the CA that it had then.
+    let found = node::pem_key_hash(ca.as_bytes())?;
+    // Tokens that are kept forever name the cluster by the CA that it had then.
     let all = ca + &read(CA_RETIRED).unwrap_or_default();
     ensure!(
         knows_ca(&all, &token.ca_hash),
@@ -171,7 +172,7 @@ pub async fn join(
 ) -> Result<Joined> {
     ensure!(
         member.peer_port != 0,
-        "--store-peer-port: a master that joins must be reached by the others, so it cannot be 0"
+        "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it"
     );
     let first = first.trim_end_matches('/');
     // Nothing secret is sent before this has found the cluster that the token names.
@@ -183,22 +184,22 @@ pub async fn join(
     };
     let node_key = (!args.disable_agent).then(|| node::NodeKey::open(&args.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());
-    let answer = ask(first, &ca, token, &request, node_key).await?;
-    let sealed = hex::decode(&answer.sealed).context("the answer is not whole")?;
-    let bundle = Bundle::from_json(&seal::open(&token.bootstrap.secret, &sealed)?)?;
+    let response = ask(first, &ca, token, &request, node_key).await?;
+    let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;
+    let bundle = Bundle::from_json(&encryption::decrypt(&token.bootstrap.secret, &encrypted)?)?;
     ensure!(
         bundle.had_ca(&token.ca_hash)?,
-        "{first} hands out the keys of another cluster"
+        "{first} returned the keys of another cluster"
     );
     let mut joined = Joined {
         complete: false,
-        members: answer.members,
+        members: response.members,
     };
     joined.write(server)?;
     bundle.write(server)?;
     joined.complete = true;
     joined.write(server)?;
-    tracing::info!(cluster = first, "joining as a further master");
+    tracing::info!(cluster = first, "joining as an additional master");
     Ok(joined)
 }
 
@@ -209,11 +210,9 @@ async fn ask(
     token: &JoinToken,
     request: &JoinRequest,
     node_key: Option<String>,
-) -> Result<JoinAnswer> {
+) -> Result<JoinResponse> {
     let mut config = kube::Config::new(first.parse().context("--join")?);
-    config.root_cert = Some(vec![
-        node::pem_der(ca.as_bytes()).map_err(anyhow::Error::msg)?,
-    ]);
+    config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
     config.auth_info = AuthInfo {
         token: Some(token.bootstrap.to_string().into()),
         ..AuthInfo::default()
@@ -228,18 +227,18 @@ async fn ask(
     for _ in 0..ATTEMPTS {
         match ask_once(&client, body.clone()).await {
             Err(kube::Error::Api(status)) if status.code == 503 => {
-                tracing::info!(reason = status.message, retry_in = ?delay, "not yet a master");
+                tracing::info!(reason = status.message, retry_in = ?delay, "cannot join as a master yet; retrying");
                 tokio::time::sleep(delay).await;
                 delay *= 2;
             }
-            answer => return answer.map_err(|error| explained(first, error)),
+            response => return response.map_err(|error| explained(first, error)),
         }
     }
     let last = ask_once(&client, body).await;
     last.map_err(|error| explained(first, error))
 }
 
-async fn ask_once(client: &kube::Client, body: Vec<u8>) -> Result<JoinAnswer, kube::Error> {
+async fn ask_once(client: &kube::Client, body: Vec<u8>) -> Result<JoinResponse, kube::Error> {
     let request = http::Request::post(super::PATH)
         .header(CONTENT_TYPE, "application/json")
         .body(body)
@@ -247,19 +246,19 @@ async fn ask_once(client: &kube::Client, body: Vec<u8>) -> Result<JoinAnswer, ku
     client.request(request).await
 }
 
-/// What a person is told of a refusal.
+/// What a person is notified of a rejection.
 fn explained(first: &str, error: kube::Error) -> anyhow::Error {
     match error {
         kube::Error::Api(status) if status.code == 401 => anyhow::anyhow!(
-            "the cluster does not know this token: it is wrong, was deleted or has expired; make a new one with `xebec token \
+            "the cluster does not know this token: it is wrong, was deleted or has expired; create a new one with `xebec token \
              create --role server`"
         ),
         kube::Error::Api(status) if status.code == 403 => anyhow::anyhow!(
-            "this token is not for masters: make one with `xebec token create --role server`"
+            "this token is not for masters: create one with `xebec token create --role server`"
         ),
         kube::Error::Api(status) => {
             anyhow::anyhow!("the cluster refuses this master: {}", status.message)
         }
-        other => anyhow::Error::new(other).context(format!("{first} does not answer")),
+        other => anyhow::Error::new(other).context(format!("{first} does not respond")),
     }
 }

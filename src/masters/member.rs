@@ -1,4 +1,6 @@
 //! This master's member of the store: how it is opened, when it may be used, and what its end means.
+//!
+//! Upstream: `cmd/kubeadm/app/phases/etcd`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -6,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
-use api_server::StoreTls;
+use pki::StoreTls;
 use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
 
-use super::left_out::{LeftOut, PeerPort};
+use super::fencing::{Fenced, PeerPort};
 use super::rejoin;
 
 /// A wait for a majority that is longer than an election is explained, and then again and again.
@@ -21,7 +23,7 @@ pub fn peer_url(address: IpAddr, port: u16) -> String {
     format!("https://{}", SocketAddr::new(address, port))
 }
 
-/// What the member is told by the flags.
+/// The member's settings from the flags.
 pub struct Member<'a> {
     pub name: &'a str,
     pub advertise_address: IpAddr,
@@ -29,7 +31,7 @@ pub struct Member<'a> {
     pub peer_port: u16,
     /// 0 for none.
     pub client_port: u16,
-    pub left_out: &'a LeftOut,
+    pub fenced: &'a Fenced,
 }
 
 impl Member<'_> {
@@ -75,24 +77,24 @@ pub async fn open(
     config.peer_network = Some(Arc::new(PeerPort {
         tcp: Tcp::new(peer_tls(tls)),
         server: server.to_owned(),
-        left_out: member.left_out.clone(),
+        fenced: member.fenced.clone(),
     }));
     let store = Store::open(config).await.map_err(|error| match error {
         OpenError::Removed { .. } => removed(server, &error.to_string()),
         OpenError::Listen { .. } => Error::new(error).context(
-            "--store-peer-port: another master on this address? 0 makes a master that none can join",
+            "--store-peer-port: is another master running on this address? With 0, no other master can join",
         ),
         error => error.into(),
     })?;
-    if let Err(error) = member.left_out.admit(server, store.status().cluster_id) {
+    if let Err(error) = member.fenced.admit(server, store.status().cluster_id) {
         store.shutdown().await;
         return Err(error);
     }
-    tell_of_new_address(&store, &member.to_store_member().peer_urls);
+    log_new_address(&store, &member.to_store_member().peer_urls);
     Ok(store)
 }
 
-fn tell_of_new_address(store: &Store, now: &[String]) {
+fn log_new_address(store: &Store, now: &[String]) {
     let status = store.status();
     let own = status
         .members
@@ -102,7 +104,7 @@ fn tell_of_new_address(store: &Store, now: &[String]) {
         tracing::warn!(
             old = own.peer_urls.join(","),
             new = now.join(","),
-            "this master's address has changed; it tells the others, if a majority of them is at its old addresses"
+            "this master's address has changed; the others learn it if a majority of them is still at their old addresses"
         );
     }
 }
@@ -122,7 +124,7 @@ pub async fn reset(server: &Path) -> Result<()> {
 
 /// Waits until a majority of the masters agrees: before, nothing can be read.
 ///
-/// A member that cannot go on waits for ever: what it ended of is told by the store.
+/// A member that cannot go on waits forever: the store reports why it stopped.
 pub async fn await_majority(store: &Store) {
     tokio::select! {
         () = majority(store) => {}
@@ -150,14 +152,14 @@ async fn advise(store: &Store) {
 
 async fn majority(store: &Store) {
     let mut leadership = store.leadership();
-    let mut told = false;
+    let mut logged = false;
     loop {
         if leadership.borrow_and_update().leader.is_some() && store.read_index().await.is_ok() {
             return;
         }
-        if !told {
+        if !logged {
             tracing::info!("waiting for a majority of the masters");
-            told = true;
+            logged = true;
         }
         if leadership.changed().await.is_err() {
             return std::future::pending().await;
@@ -171,16 +173,16 @@ pub fn warn_about_two(store: &Store) {
     let voters = status.members.iter().filter(|member| !member.is_learner);
     if voters.count() == 2 {
         tracing::warn!(
-            "the cluster has two masters: it stands still when either is lost; add a third one"
+            "the cluster has two masters: it loses quorum when either fails; add a third one"
         );
     }
 }
 
 /// Returns when this master cannot go on, with its last words.
-pub async fn ended(store: &Store, server: &Path, left_out: &LeftOut) -> Error {
+pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     tokio::select! {
         why = store.ended() => removed(server, &why),
-        error = left_out.wait(server) => error,
+        error = fenced.wait(server) => error,
     }
 }
 

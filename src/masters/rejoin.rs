@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
+use super::fencing;
 use super::join::{self, Joined};
-use super::left_out;
 use super::member::Member;
 use super::reset::STORE;
 use super::staging::{self, Staging};
@@ -65,8 +65,8 @@ pub async fn carry_out(
     };
     let joined = joined.await.or_else(|error| cancel(server).and(Err(error)));
     let (staging, joined) =
-        joined.context("this master did not rejoin, and its data are unchanged")?;
-    if let Some(aside) = staging.commit(&[STORE, left_out::FILE, FILE])? {
+        joined.context("this master did not rejoin, and its data is unchanged")?;
+    if let Some(aside) = staging.commit(&[STORE, fencing::FILE, FILE])? {
         tracing::info!(folder = %aside.display(), "moved this master's old data aside");
     }
     Ok(Some(joined))

@@ -15,11 +15,11 @@ use rand::Rng;
 
 use super::bundle::Bundle;
 use super::staging::{self, Staging};
-use super::{kept, left_out, rejoin, server_token};
+use super::{fencing, rejoin, server_token, stored_keys};
 use crate::join_token::JoinToken;
 use record::{Former, Record, next_revision};
 
-/// The store's folder in `DATA_DIR/server`.
+/// The store's directory in `DATA_DIR/server`.
 pub const STORE: &str = "store";
 
 /// Makes the master's own data a cluster of one. Returns where the copy of the old store is.
@@ -27,7 +27,7 @@ pub fn reset(server: &Path) -> Result<PathBuf> {
     staging::finish(server)?;
     let store = server.join(STORE);
     let current = StoppedMember::open(&store)?;
-    left_out::refuse_reset(server, current.cluster_id())?;
+    fencing::refuse_reset(server, current.cluster_id())?;
     drop(current);
     let aside = staging::copy_aside(server, STORE)?;
     let current = StoppedMember::open(&store)?;
@@ -39,11 +39,11 @@ pub fn reset(server: &Path) -> Result<PathBuf> {
 
 /// Finishes, before a master opens its store, what `xebec snapshot restore` began.
 pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
-    let Some(restored) = StoppedMember::open_if_refounded(&server.join(STORE))? else {
+    let Some(restored) = StoppedMember::open_if_restored(&server.join(STORE))? else {
         return Ok(());
     };
     if let Some(token) = server_token::read(server)?
-        && let Ok(bundle) = kept::open_bundle(restored.get(kept::KEY)?, &token)
+        && let Ok(bundle) = stored_keys::open_bundle(restored.get(stored_keys::KEY)?, &token)
     {
         bundle.add_root_keys(server)?;
     }
@@ -68,14 +68,14 @@ impl Restore {
         let store = staging.path().join(STORE);
         raft_store::restore(snapshot, &only_member(&store))
             .map_err(|error| anyhow!(health::describe(&error)))?;
-        let sealed = StoppedMember::open(&store)?.get(kept::KEY)?;
+        let encrypted = StoppedMember::open(&store)?.get(stored_keys::KEY)?;
         let own_token = server_token::read(server).unwrap_or_default();
-        let by_own = own_token.map(|own| kept::open_bundle(sealed.clone(), &own));
+        let by_own = own_token.map(|own| stored_keys::open_bundle(encrypted.clone(), &own));
         let (bundle, is_same_cluster) = match (by_own, token) {
             (Some(Ok(bundle)), _) => (bundle, server.join("tls/ca.crt").exists()),
-            (_, Some(token)) => (kept::open_bundle(sealed, token)?, false),
+            (_, Some(token)) => (stored_keys::open_bundle(encrypted, token)?, false),
             (_, None) => {
-                sealed.context(kept::NO_KEYS)?;
+                encrypted.context(stored_keys::NO_KEYS)?;
                 anyhow::bail!(
                     "this machine does not have the server token of the snapshot's cluster: give it with --token (it was in \
                      DATA_DIR/server/token)"
@@ -92,7 +92,7 @@ impl Restore {
 
     /// Replaces the store of the master, which must be stopped. Returns where the old one is.
     pub fn commit(self) -> Result<Option<PathBuf>> {
-        let mut outdated = vec![left_out::FILE, rejoin::FILE, super::join::FILE];
+        let mut outdated = vec![fencing::FILE, rejoin::FILE, super::join::FILE];
         if self.is_same_cluster {
             self.bundle.add_root_keys(&self.server)?;
             // Without one that can be read, the start does this with what the snapshot knows.
@@ -108,15 +108,15 @@ impl Restore {
 
     /// Uses what the replaced store knows: its members, its revision, and newer keys.
     fn succeed(&self, current: &StoppedMember) -> Result<()> {
-        left_out::refuse_reset(&self.server, current.cluster_id())?;
+        fencing::refuse_reset(&self.server, current.cluster_id())?;
         let restored = StoppedMember::open(&self.staging.path().join(STORE))?;
         let mut all = formers(&restored)?;
         all.extend(formers(current)?);
         let mut puts = Vec::new();
         if current.revision() >= restored.revision() {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
-            let sealed = kept::sealed(&self.server, &Bundle::read(&self.server)?)?;
-            puts.push((Bytes::from_static(kept::KEY), sealed));
+            let encrypted = stored_keys::encrypted(&self.server, &Bundle::read(&self.server)?)?;
+            puts.push((Bytes::from_static(stored_keys::KEY), encrypted));
         }
         found(restored, current.own(), &all, current.revision(), puts)
     }

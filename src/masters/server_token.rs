@@ -1,5 +1,5 @@
-//! The server token: made with the cluster, the same on all masters, valid for ever. With a snapshot it is all that a lost
-//! cluster needs: CAs and keys lie in the store under it. It joins nobody.
+//! The server token: made with the cluster, the same on all masters, valid forever. With a snapshot it is all that a lost
+//! cluster needs: CAs and keys are in the store under it. It joins nobody.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub fn read(server: &Path) -> Result<Option<JoinToken>> {
         Ok(text) => text
             .parse()
             .map(Some)
-            .with_context(|| format!("{} holds no token", path.display())),
+            .with_context(|| format!("{} does not contain a token", path.display())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -32,7 +32,7 @@ pub fn read_or_create(server: &Path) -> Result<JoinToken> {
     let ca = server.join("tls/ca.crt");
     let ca = std::fs::read(&ca).with_context(|| format!("cannot read {}", ca.display()))?;
     let token = JoinToken {
-        ca_hash: node::pem_key_hash(&ca).map_err(anyhow::Error::msg)?,
+        ca_hash: node::pem_key_hash(&ca)?,
         bootstrap: BootstrapToken::random(),
     };
     write_private(&server.join(FILE), format!("{token}\n").as_bytes())?;

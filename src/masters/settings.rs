@@ -26,7 +26,7 @@ pub struct ClusterSettings {
 /// What of them the flags of one server name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub struct Given {
+pub struct SettingFlags {
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_cidr: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,7 +37,7 @@ pub struct Given {
     cluster_domain: Option<String>,
 }
 
-impl From<&ServerArgs> for Given {
+impl From<&ServerArgs> for SettingFlags {
     fn from(args: &ServerArgs) -> Self {
         Self {
             cluster_cidr: args.cluster_cidr.clone(),
@@ -61,7 +61,7 @@ impl Default for ClusterSettings {
 
 impl ClusterSettings {
     /// The cluster's settings, where it has some; else what the flags say. A flag that contradicts the cluster is an error.
-    pub fn settle(given: Given, server: &Path) -> Result<Self> {
+    pub fn settle(given: SettingFlags, server: &Path) -> Result<Self> {
         match read(server)? {
             Some(settings) => {
                 settings.check(&given)?;
@@ -71,7 +71,7 @@ impl ClusterSettings {
         }
     }
 
-    fn with(self, given: Given) -> Self {
+    fn with(self, given: SettingFlags) -> Self {
         Self {
             cluster_cidr: given.cluster_cidr.unwrap_or(self.cluster_cidr),
             service_cidr: given.service_cidr.unwrap_or(self.service_cidr),
@@ -80,7 +80,7 @@ impl ClusterSettings {
         }
     }
 
-    fn check(&self, given: &Given) -> Result<()> {
+    fn check(&self, given: &SettingFlags) -> Result<()> {
         let Self {
             cluster_cidr,
             service_cidr,

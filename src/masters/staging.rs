@@ -22,7 +22,7 @@ const REPLACED: &str = "replaced";
 struct Plan {
     /// Where the old entries go, relative to `server`.
     aside: PathBuf,
-    /// Entries that get a new one in their place.
+    /// Entries that are replaced.
     replace: Vec<String>,
     /// Entries that get none.
     remove: Vec<String>,
@@ -40,7 +40,7 @@ impl Staging {
         let lock = File::open(server)?;
         ensure!(
             lock.try_lock().is_ok(),
-            "another restore or rejoin is under way in {}",
+            "another restore or rejoin is in progress in {}",
             server.display()
         );
         finish(server)?;
@@ -97,7 +97,7 @@ impl Drop for Staging {
     }
 }
 
-/// Refuses a folder on another disk: a mount point cannot be renamed, and a link would leave the new one on the wrong disk.
+/// Refuses a directory on another disk: a mount point cannot be renamed, and a link would leave the new one on the wrong disk.
 pub fn check_movable(server: &Path, name: &str) -> Result<()> {
     let path = server.join(name);
     let Ok(entry) = fs::metadata(&path) else {
@@ -129,7 +129,7 @@ pub fn finish(server: &Path) -> Result<()> {
     Ok(fs::remove_dir_all(server.join(STAGING))?)
 }
 
-/// What is left to do, in order. Once a new entry has left the staging folder, the one in `server` is the new one.
+/// What is left to do, in order. Once a new entry has left the staging directory, the one in `server` is the new one.
 fn renames(server: &Path, plan: &Plan) -> Vec<(PathBuf, PathBuf)> {
     let (new, aside) = (server.join(NEW), server.join(&plan.aside));
     let due = plan.replace.iter().filter(|name| new.join(name).exists());
@@ -144,12 +144,12 @@ fn rename(from: &Path, to: &Path) -> io::Result<()> {
     let folder = to.with_file_name("");
     private_folder(&folder)?;
     fs::rename(from, to)?;
-    // The folder, `replaced` and `server` may all be new or changed.
+    // The directory, `replaced` and `server` may all be new or changed.
     folder.ancestors().take(3).try_for_each(sync)?;
     sync(&from.with_file_name(""))
 }
 
-/// Copies a folder of `server` aside, for work that changes it in place. Returns where the copy is.
+/// Copies a directory of `server` aside, for work that changes it in place. Returns where the copy is.
 pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     let staging = Staging::begin(server)?;
     let aside = server.join(unused_aside(server));

@@ -149,7 +149,7 @@ fn rewrite(frame: &mut Vec<u8>) {
     frame[..3].copy_from_slice(&[(length >> 16) as u8, (length >> 8) as u8, length as u8]);
 }
 
-/// Where in a block of headers (HPACK, RFC 7541) the value of a literal `:authority` is that is a URL.
+/// The position, in a block of headers (HPACK, RFC 7541), of a literal `:authority` value that is a URL.
 fn find_url(block: &[u8]) -> Option<(usize, usize)> {
     /// `:authority` in the static table.
     const AUTHORITY: usize = 1;

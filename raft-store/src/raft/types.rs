@@ -44,7 +44,7 @@ pub struct MemberInfo {
     #[serde(default)]
     pub becomes_voter: bool,
     /// Chosen when the member's data directory was created; 0 until the member has published it. Data that was wiped and
-    /// made again has another.
+    /// recreated has another.
     #[serde(default)]
     pub incarnation: u64,
 }

@@ -10,7 +10,7 @@ fn known() -> KnownFlags {
 }
 
 /// What clap is given, or the error; then what is said.
-fn heard(arguments: &[&str], environment: &[(&str, &str)]) -> (String, Heard) {
+fn parse_line(arguments: &[&str], environment: &[(&str, &str)]) -> (String, FlagNotices) {
     let known = known();
     let environment = environment
         .iter()
@@ -20,16 +20,16 @@ fn heard(arguments: &[&str], environment: &[(&str, &str)]) -> (String, Heard) {
         Ok(line) => {
             let arguments = line.arguments(&known);
             let text: Vec<_> = arguments.iter().map(|a| a.to_string_lossy()).collect();
-            (text.join(" "), line.heard)
+            (text.join(" "), line.notices)
         }
-        Err(error) => (format!("{error:#}"), Heard::default()),
+        Err(error) => (format!("{error:#}"), FlagNotices::default()),
     }
 }
 
 #[test]
 fn flags_are_read_as_go_reads_them() {
     let check = |arguments: &[&str], expect: &str| {
-        assert_eq!(heard(arguments, &[]).0, expect, "{arguments:?}");
+        assert_eq!(parse_line(arguments, &[]).0, expect, "{arguments:?}");
     };
     check(&[], "");
     check(
@@ -66,8 +66,8 @@ fn flags_are_read_as_go_reads_them() {
 }
 
 #[test]
-fn what_only_etcd_has_is_told_or_refused() {
-    let (line, heard_of) = heard(
+fn etcd_only_flags_are_reported_or_refused() {
+    let (line, reported) = parse_line(
         &[
             "--snapshot-count=10000",
             "--name=a",
@@ -81,30 +81,30 @@ fn what_only_etcd_has_is_told_or_refused() {
     );
     assert_eq!(line, "--name=a");
     assert_eq!(
-        heard_of.ignored,
+        reported.ignored,
         [
             "--max-wals",
             "--snapshot-count",
             "--initial-election-tick-advance"
         ]
     );
-    assert_eq!(heard_of.warnings.len(), 2, "{heard_of:?}");
-    assert!(heard_of.warnings[0].starts_with("--strict-reconfig-check=false is ignored: "));
-    assert!(heard_of.warnings[1].starts_with("--wal-dir=w is ignored: "));
+    assert_eq!(reported.warnings.len(), 2, "{reported:?}");
+    assert!(reported.warnings[0].starts_with("--strict-reconfig-check=false is ignored: "));
+    assert!(reported.warnings[1].starts_with("--wal-dir=w is ignored: "));
 
     let check = |arguments: &[&str], environment: &[(&str, &str)], expect: &str| {
-        let (said, _) = heard(arguments, environment);
+        let (said, _) = parse_line(arguments, environment);
         assert!(said.starts_with(expect), "{said}");
     };
     check(
         &["--discovery=https://x"],
         &[],
-        "--discovery=https://x, from the command line, is refused: ",
+        "--discovery=https://x, from the command line, is not supported: ",
     );
     check(
         &[],
         &[("ETCD_AUTO_TLS", "true")],
-        "--auto-tls=true, from ETCD_AUTO_TLS, is refused: ",
+        "--auto-tls=true, from ETCD_AUTO_TLS, is not supported: ",
     );
     check(
         &["--pre-vote=maybe"],
@@ -117,7 +117,7 @@ fn what_only_etcd_has_is_told_or_refused() {
 
 #[test]
 fn variables_set_what_flags_leave_open() {
-    let (line, heard) = heard(
+    let (line, notices) = parse_line(
         &["--name=flag"],
         &[
             ("ETCD_NAME", "variable"),
@@ -133,15 +133,15 @@ fn variables_set_what_flags_leave_open() {
     );
     assert_eq!(line, "--client-cert-auth=true --data-dir=d --name=flag");
     assert_eq!(
-        heard.warnings,
+        notices.warnings,
         [
-            "ETCD_CONFIG is no variable of etcd's, and ignored",
-            "ETCD_PORT_2379_TCP is no variable of etcd's, and ignored",
-            "ETCD_lower is no variable of etcd's, and ignored",
-            "--name counts, ETCD_NAME does not",
+            "ignoring the unknown variable ETCD_CONFIG",
+            "ignoring the unknown variable ETCD_PORT_2379_TCP",
+            "ignoring the unknown variable ETCD_lower",
+            "--name overrides ETCD_NAME",
         ]
     );
-    assert_eq!(heard.ignored, [""; 0]);
+    assert_eq!(notices.ignored, [""; 0]);
 }
 
 #[test]
@@ -152,48 +152,51 @@ fn a_file_of_etcds_counts_alone_and_one_of_ours_counts_least() {
     let write = |text: &str| std::fs::write(&path, text).unwrap();
     write("name: file\nwatch-progress-notify-interval: 5000000000\nmax-wals: 5\n");
 
-    let (line, heard_of) = heard(&["--config-file", &file], &[]);
+    let (line, reported) = parse_line(&["--config-file", &file], &[]);
     assert_eq!(
         line,
         "--name=file --watch-progress-notify-interval=5000000000ns"
     );
-    assert_eq!(heard_of.ignored, ["--max-wals"]);
-    assert_eq!(heard_of.warnings, [""; 0]);
+    assert_eq!(reported.ignored, ["--max-wals"]);
+    assert_eq!(reported.warnings, [""; 0]);
 
     let environment = [("ETCD_CONFIG_FILE", file.as_str()), ("ETCD_DATA_DIR", "d")];
-    let (line, heard_of) = heard(&["--name=flag"], &environment);
+    let (line, reported) = parse_line(&["--name=flag"], &environment);
     assert!(line.starts_with("--name=file --watch"), "{line}");
     let warning =
-        format!("only the configuration file {file} counts; ignored: --name, ETCD_DATA_DIR");
-    assert_eq!(heard_of.warnings, [warning]);
+        format!("the configuration file {file} takes precedence; ignored: --name, ETCD_DATA_DIR");
+    assert_eq!(reported.warnings, [warning]);
 
     let environment = [("ETCD_DATA_DIR", "d"), ("ETCD_NAME", "variable")];
-    let (line, _) = heard(&["--config", &file], &environment);
+    let (line, _) = parse_line(&["--config", &file], &environment);
     let ours = format!(
         "--watch-progress-notify-interval=5000000000ns --data-dir=d --name=variable --config={file}"
     );
     assert_eq!(line, ours);
 
-    let (said, _) = heard(&["--config", &file, "--config-file", &file], &[]);
-    assert_eq!(said, "--config and --config-file exclude each other");
+    let (said, _) = parse_line(&["--config", &file, "--config-file", &file], &[]);
+    assert_eq!(said, "--config and --config-file are mutually exclusive");
 
     write("name: file\nnothing: 1\n");
-    let (line, heard_of) = heard(&["--config-file", &file], &[]);
+    let (line, reported) = parse_line(&["--config-file", &file], &[]);
     assert_eq!(line, "--name=file");
     assert_eq!(
-        heard_of.warnings,
-        [format!("{file}: nothing is not known, and ignored")]
+        reported.warnings,
+        [format!("{file}: ignoring the unknown key nothing")]
     );
-    let (said, _) = heard(&["--config", &file], &[]);
-    assert_eq!(said, format!("{file}: nothing is no flag of xebec store"));
+    let (said, _) = parse_line(&["--config", &file], &[]);
+    assert_eq!(
+        said,
+        format!("{file}: nothing is not a flag of xebec store")
+    );
 
     write("client-transport-security: {auto-tls: true}");
-    let (said, _) = heard(&["--config-file", &file], &[]);
+    let (said, _) = parse_line(&["--config-file", &file], &[]);
     assert!(
-        said.starts_with(&format!("--auto-tls=true, from {file}, is refused: ")),
+        said.starts_with(&format!("--auto-tls=true, from {file}, is not supported: ")),
         "{said}"
     );
-    let (said, _) = heard(&["--config-file", "absent"], &[]);
+    let (said, _) = parse_line(&["--config-file", "absent"], &[]);
     assert!(
         said.starts_with("cannot read the configuration file absent"),
         "{said}"

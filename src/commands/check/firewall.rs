@@ -1,6 +1,6 @@
 //! Firewalls of the host that would drop the cluster's packets. In nftables a packet must pass every table, so ours cannot overrule them.
 
-use node::Lack;
+use node::PreflightFailure;
 use serde_json::Value;
 
 use crate::cli::install::Role;
@@ -9,7 +9,7 @@ use crate::machine::output;
 const BRIDGE: &str = "xebec0";
 const VXLAN_PORT: u16 = 8472;
 
-pub fn check(role: &Role) -> Vec<Lack> {
+pub fn check(role: &Role) -> Vec<PreflightFailure> {
     let ruleset = output("nft", &["--json", "list", "ruleset"]).unwrap_or_default();
     let ruleset: Value = serde_json::from_str(&ruleset).unwrap_or_default();
     let needed = |flag| matches!(flag, "https-port" | "store-peer-port" | "kubelet-port");
@@ -24,13 +24,18 @@ pub fn check(role: &Role) -> Vec<Lack> {
     let rules: Vec<_> = items.iter().filter_map(|item| item.get("rule")).collect();
     let chains = items.iter().filter_map(|item| item.get("chain"));
     chains
-        .filter_map(|chain| judge(chain, &rules, &ports, role.node().is_some()))
+        .filter_map(|chain| check_chain(chain, &rules, &ports, role.node().is_some()))
         .collect()
 }
 
 /// A chain that drops by default must have rules that name our bridge and ports. Rules by address or range are not understood, so
 /// only a chain without any rule is an error.
-fn judge(chain: &Value, rules: &[&Value], ports: &[(u16, &str)], runs_pods: bool) -> Option<Lack> {
+fn check_chain(
+    chain: &Value,
+    rules: &[&Value],
+    ports: &[(u16, &str)],
+    runs_pods: bool,
+) -> Option<PreflightFailure> {
     let [family, table, name, hook] =
         ["family", "table", "name", "hook"].map(|key| chain[key].as_str().unwrap_or_default());
     let rules: Vec<_> = rules
@@ -47,11 +52,11 @@ fn judge(chain: &Value, rules: &[&Value], ports: &[(u16, &str)], runs_pods: bool
         text.split(|c: char| !c.is_alphanumeric())
             .any(|found| found == word)
     };
-    let place = format!("{family} {table} {name}");
-    let insert = |condition: String| format!("nft insert rule {place} {condition} accept");
+    let chain_name = format!("{family} {table} {name}");
+    let insert = |condition: String| format!("nft insert rule {chain_name} {condition} accept");
     let mut fixes = Vec::new();
     // The agent adds its own rules to the chains of iptables, which Docker and ufw use.
-    let is_iptables = place == format!("ip filter {}", hook.to_uppercase());
+    let is_iptables = chain_name == format!("ip filter {}", hook.to_uppercase());
     if runs_pods && !is_iptables && !names(BRIDGE) {
         match (hook, table) {
             ("forward", "firewalld") => fixes.push(format!(
@@ -87,9 +92,9 @@ fn judge(chain: &Value, rules: &[&Value], ports: &[(u16, &str)], runs_pods: bool
     } else {
         "incoming"
     };
-    (!fixes.is_empty()).then(|| Lack {
+    (!fixes.is_empty()).then(|| PreflightFailure {
         is_fatal: last.is_none(),
-        what: format!("the chain `{place}` drops {packets} packets; mend it, and save the firewall's rules for the next boot"),
+        what: format!("the chain `{chain_name}` drops {packets} packets; fix it, and save the firewall's rules for the next boot"),
         fix: fixes.join(" && "),
     })
 }
@@ -112,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_firewall_is_mended_in_its_own_words() {
+    fn each_firewall_gets_its_own_fix() {
         let (reject, ufw) = (
             json!({"reject": {}}),
             json!({"jump": {"target": "ufw-before-input"}}),
@@ -135,7 +140,7 @@ mod tests {
             let chain = json!({"family": words[0], "table": words[1], "name": words[2], "hook": words[3], "policy": words[4]});
             let rule =
                 json!({"family": words[0], "table": words[1], "chain": words[2], "expr": [last]});
-            let lack = judge(&chain, &[&rule], &[(6443, "tcp")], true);
+            let lack = check_chain(&chain, &[&rule], &[(6443, "tcp")], true);
             assert_eq!(
                 lack.map(|lack| lack.fix).unwrap_or_default(),
                 expect,

@@ -1,34 +1,34 @@
-//! Whether the master to join at answers, and has the same time.
+//! Whether the master to join is reachable, and its clock agrees with ours.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use node::Lack;
+use node::PreflightFailure;
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// More than the header's rounding and a slow answer explain.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// More than the header's rounding and a slow response explain.
 const NOTICED_SECONDS: u64 = 5;
 /// Tokens that were just issued are refused.
 const FATAL_SECONDS: u64 = 60;
 
 /// A machine that has joined knows other masters, too.
-pub async fn check(url: &str, has_joined: bool) -> Vec<Lack> {
-    let theirs = tokio::time::timeout(ANSWER_LIMIT, time_at(url)).await;
-    let lack = match theirs.context("no answer in time").flatten() {
+pub async fn check(url: &str, has_joined: bool) -> Vec<PreflightFailure> {
+    let theirs = tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await;
+    let lack = match theirs.context("timed out").flatten() {
         Ok(theirs) => {
             let seconds = Timestamp::now()
                 .duration_since(theirs)
                 .as_secs()
                 .unsigned_abs();
-            (seconds > NOTICED_SECONDS).then(|| Lack {
+            (seconds > NOTICED_SECONDS).then(|| PreflightFailure {
                 is_fatal: seconds > FATAL_SECONDS,
                 what: format!("the clocks of this machine and of {url} differ by {seconds} s"),
                 fix: "timedatectl set-ntp true (on both)".to_owned(),
             })
         }
-        Err(error) => Some(Lack {
+        Err(error) => Some(PreflightFailure {
             is_fatal: !has_joined,
             what: format!("cannot reach {url}: {}", error.root_cause()),
             fix: "correct the URL, or run `xebec check` on that master".to_owned(),
@@ -40,17 +40,17 @@ pub async fn check(url: &str, has_joined: bool) -> Vec<Lack> {
 async fn time_at(url: &str) -> Result<Timestamp> {
     ensure!(
         url.starts_with("https://"),
-        "it is not of the form https://HOST:6443"
+        "the URL is not of the form https://HOST:6443"
     );
     let mut config = kube::Config::new(url.parse()?);
     // No credentials are sent, and with a wrong clock no certificate is valid.
     config.accept_invalid_certs = true;
     config.root_cert = Some(Vec::new());
     let request = http::Request::get("/livez").body(Vec::new().into())?;
-    let answer = kube::Client::try_from(config)?.send(request).await?;
-    let date = answer
+    let response = kube::Client::try_from(config)?.send(request).await?;
+    let date = response
         .headers()
         .get(http::header::DATE)
-        .context("it tells no time")?;
+        .context("the response has no valid Date header")?;
     Ok(DateTimeParser::new().parse_timestamp(date)?)
 }

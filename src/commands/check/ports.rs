@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
-use node::Lack;
+use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::machine;
@@ -37,16 +37,16 @@ pub fn of(role: &Role) -> Vec<(&'static str, IpAddr, u16)> {
     ports
 }
 
-pub fn check(role: &Role) -> Vec<Lack> {
+pub fn check(role: &Role) -> Vec<PreflightFailure> {
     let service = role.service().pid();
     let lack = |(flag, address, port): (&str, IpAddr, u16)| {
         let error = TcpListener::bind((address, port)).err()?;
         let fix = match error.kind() {
             ErrorKind::AddrInUse if service.is_some_and(|pid| holds(pid, port)) => return None,
-            ErrorKind::AddrNotAvailable => "name an address that `ip address` shows".to_owned(),
+            ErrorKind::AddrNotAvailable => "use an address that `ip address` shows".to_owned(),
             _ => format!("stop what `ss -ltnp sport = {port}` shows, or add --{flag} PORT"),
         };
-        Some(Lack::fatal(
+        Some(PreflightFailure::fatal(
             format!("cannot listen on {address}:{port}: {}", error.kind()),
             fix,
         ))

@@ -26,7 +26,7 @@ pub(super) fn start(
     control_plane.join_pod_network();
     let check = identified.health.check(
         "node-agent",
-        "remove the cause (`xebec check` may name it); the agent is restarted by itself, and the API is not affected",
+        "fix the cause (`xebec check` may show it); the agent restarts automatically, and the API is not affected",
     );
     let (volumes, stop) = (args.data_dir.join(VOLUMES), stop.clone());
     let supervised = check.supervise(stop.clone(), move || {
@@ -51,7 +51,7 @@ fn config(
     let server = control_plane.local_address();
     let node = control_plane.node_identity(&identified.node_name, &[identified.node_ip])?;
     // Files, so that renewed certificates are used without a restart.
-    let identity = |files: &api_server::KeyPairFiles| Identity {
+    let identity = |files: &pki::KeyPairFiles| Identity {
         cert: Pem::Path(files.certificate.clone()),
         key: Pem::Path(files.key.clone()),
     };

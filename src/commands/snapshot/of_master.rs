@@ -16,7 +16,7 @@ use crate::cli::snapshot::SaveArgs;
 use crate::commands::local_master::LocalMaster;
 use crate::commands::member;
 
-const API_LIMIT: Duration = Duration::from_secs(5);
+const API_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_CLIENT_PORT: u16 = 2379;
 
 /// The flags for the master on this machine, unless they name a member.
@@ -54,17 +54,18 @@ async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
     let cluster = ClusterArgs::at(&master.data_dir);
     let kubeconfig = Kubeconfig::read_from(cluster.path()).ok().with_context(|| {
         format!(
-            "cannot read {}, and nothing is named with --endpoints: run this as root on a master, or name its --data-dir",
+            "cannot read {}, and --endpoints is not set: run this as root on a master, or pass its --data-dir",
             cluster.path().display()
         )
     })?;
-    let endpoint = match timeout(API_LIMIT, client_url(&cluster)).await {
+    let endpoint = match timeout(API_TIMEOUT, client_url(&cluster)).await {
         Ok(Ok(url)) => url,
         // A master that waits for a majority serves its store, but no API.
         _ => {
             let installed = master.installed.as_ref();
             let port = installed.map_or(DEFAULT_CLIENT_PORT, |args| args.store_client_port);
-            let address = address(&kubeconfig).context("the admin kubeconfig names no address")?;
+            let address =
+                address(&kubeconfig).context("the admin kubeconfig has no server address")?;
             (port != 0).then(|| format!("https://{}", SocketAddr::new(address, port)))
         }
     };
@@ -81,7 +82,10 @@ async fn client_url(cluster: &ClusterArgs) -> Result<Option<String>> {
         .members
         .into_iter()
         .find(|member| member.id == all.own.id);
-    Ok(own.context("it is no member")?.client_urls.pop())
+    Ok(own
+        .context("this master is not a member of the store")?
+        .client_urls
+        .pop())
 }
 
 fn address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {

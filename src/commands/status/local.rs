@@ -77,7 +77,7 @@ impl Local {
         match master.map(Vec::is_empty) {
             Some(false) => "see the master's problems",
             Some(true) => {
-                "the master runs and may be starting; check the server in the kubeconfig, and the clock"
+                "the master is running and may still be starting; check the server in the kubeconfig, and the clock"
             }
             None => {
                 "on the master, see `systemctl status xebec-server` and `journalctl -u xebec-server`"
@@ -102,7 +102,7 @@ async fn add_healthz(problems: &mut Problems) {
         }
         Err(error) => {
             let fix = "see `systemctl status xebec-agent` and `journalctl -u xebec-agent`";
-            let problem = format!("its agent does not answer: {error:#}. Fix: {fix}");
+            let problem = format!("its agent does not respond: {error:#}. Fix: {fix}");
             problems.add("this node", problem);
         }
     }

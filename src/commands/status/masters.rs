@@ -25,7 +25,7 @@ pub struct Readyz {
 pub async fn readyz(client: &Client) -> Result<Readyz> {
     let request = http::Request::get("/readyz?verbose").body(Vec::new().into())?;
     let response = client.send(request).await;
-    let response = response.context("the API does not answer")?;
+    let response = response.context("the API does not respond")?;
     let status = response.status();
     let body = response.into_body().collect_bytes().await?;
     let body = String::from_utf8_lossy(&body);
@@ -135,14 +135,14 @@ impl Master {
             Err(error) => {
                 let cause = error.root_cause();
                 let fix = format!(
-                    "run `xebec status` on it; if it is gone for good, `xebec member remove {id}`"
+                    "run `xebec status` on it; if it is permanently lost, run `xebec member remove {id}`"
                 );
-                return problems.add(&who, format_args!("does not answer: {cause}. Fix: {fix}"));
+                return problems.add(&who, format_args!("does not respond: {cause}. Fix: {fix}"));
             }
         };
         readyz.problems.iter().for_each(|p| problems.add(&who, p));
         if let Some(error) = own.snapshots.as_ref().and_then(|s| s.error.as_ref()) {
-            let fix = "remove the cause; it is tried again within five minutes";
+            let fix = "fix the cause; the snapshot is retried within five minutes";
             let problem =
                 format!("snapshots: the last snapshot of {name} failed: {error}. Fix: {fix}");
             problems.add(&who, problem);

@@ -35,7 +35,7 @@ pub async fn list_cached(client: &Client) -> Result<Vec<Node>> {
 
 async fn list_with(client: &Client, parameters: &ListParams) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client.clone()).list(parameters).await;
-    Ok(nodes.context("the API does not list nodes")?.items)
+    Ok(nodes.context("failed to list nodes")?.items)
 }
 
 fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {

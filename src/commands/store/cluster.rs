@@ -49,7 +49,7 @@ fn check_times(heartbeat: u64, election: u64) -> Result<()> {
     Ok(())
 }
 
-/// A member that was not told where to listen does so where etcd does, if it can: it may stay alone as well.
+/// Without `--listen-peer-urls` a member listens where etcd does, if it can: it may stay alone as well.
 fn listen_urls(args: &PeerArgs) -> Vec<String> {
     if !args.listen_peer_urls.is_empty() || !args.initial_cluster.is_empty() {
         let given = args.listen_peer_urls.clone();

@@ -1,4 +1,4 @@
-//! The change of one machine: restart, watch, and back again if it does not get well.
+//! The upgrade of one machine: restart, monitor, and roll back if it does not become healthy.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::health::{self, Cluster};
 use super::remote::{Build, Remote};
 use crate::cli::upgrade::UpgradeArgs;
-use crate::patience::until;
+use crate::poll::until;
 
 pub struct Change<'a> {
     pub remote: Remote<'a>,
@@ -28,22 +28,22 @@ impl Change<'_> {
     pub async fn carry_out(&self, cluster: &Cluster, args: &UpgradeArgs) -> Result<()> {
         let name = &self.remote.machine.name;
         let pods = until(args.timeout, async || {
-            cluster.are_well(|_| true).await?;
+            cluster.are_healthy(|_| true).await?;
             cluster.pods(name).await
         });
         let pods = pods.await?;
         println!("{name}: restarting with {}", self.to);
-        if let Err(doubt) = self.restart("switch", &self.to, cluster, args).await {
+        if let Err(failure) = self.restart("switch", &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
-            println!("{name}: {doubt:#}\n{log}");
+            println!("{name}: {failure:#}\n{log}");
             return Err(match self.revert(cluster, args).await {
                 Ok(()) => anyhow!(
-                    "{name} did not get well with {}, and runs {} again",
+                    "{name} did not become healthy with {}, and was rolled back to {}",
                     self.to,
                     self.from
                 ),
                 Err(error) => error.context(format!(
-                    "{name} did not get well, and is not back at {}",
+                    "{name} did not become healthy, and could not be rolled back to {}",
                     self.from
                 )),
             });
@@ -70,9 +70,9 @@ impl Change<'_> {
         if self.remote.machine.is_master && serve(true).await.is_ok() {
             serve(false)
                 .await
-                .context("its restart could cost the majority")?;
+                .context("restarting it could break quorum")?;
         }
-        println!("{name}: going back to {}", self.from);
+        println!("{name}: rolling back to {}", self.from);
         self.restart("revert", &self.from, cluster, args).await
     }
 
@@ -88,7 +88,7 @@ impl Change<'_> {
         let is_well = async || {
             let running = self.remote.running().await?;
             ensure!(running.build == *build, "it runs {}", running.build);
-            cluster.are_well(|name| name == machine.name).await?;
+            cluster.are_healthy(|name| name == machine.name).await?;
             Ok((running, cluster.heartbeat(&machine.name).await?))
         };
         self.remote.run(&[step]).await?;
@@ -99,14 +99,14 @@ impl Change<'_> {
             // A Node stays Ready for a while without any agent.
             ensure!(
                 !machine.has_node || heartbeat != first,
-                "its agent does not report"
+                "its agent does not report the node's status"
             );
             Ok(running)
         });
         let started = started.await?;
         tokio::time::sleep(args.settle).await;
         let (running, _) = until(args.timeout, is_well).await?;
-        ensure!(running == started, "its service ended after the start");
+        ensure!(running == started, "its service exited after it started");
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster's machines, and whether they are well, as any version's API tells it.
+//! The cluster's machines and their health, as any version's API reports them.
 
 use std::net::IpAddr;
 
@@ -108,14 +108,14 @@ impl Cluster {
                     let is_announced = members
                         .iter()
                         .any(|member| member.name == *name && member.api_url.is_some());
-                    ensure!(is_announced, "the master {name} has not announced itself");
+                    ensure!(is_announced, "the master {name} has no heartbeat");
                     Ok(())
                 });
         try_join_all(asked).await.map(drop)
     }
 
     /// These machines serve, and their nodes are Ready.
-    pub async fn are_well(&self, which: impl Fn(&str) -> bool) -> Result<()> {
+    pub async fn are_healthy(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         self.masters_serve(&which).await?;
         for node in status::nodes(&self.client().await?).await? {
             let name = node.name_any();

@@ -16,7 +16,7 @@ use crate::version::Version;
 
 const STEPS: &str = include_str!("steps.sh");
 /// Enough to send a package over a slow link.
-const STEP_LIMIT: Duration = Duration::from_secs(1800);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A binary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl Build {
         let parts = text
             .split_once(' ')
             .and_then(|(checksum, version)| Some((checksum.to_owned(), version.parse().ok()?)));
-        let (checksum, version) = parts.context("this is no binary of Xebec")?;
+        let (checksum, version) = parts.context("this is not a Xebec binary")?;
         Ok(Self { checksum, version })
     }
 }
@@ -99,11 +99,11 @@ impl Remote<'_> {
 
     async fn finish(self, child: Child) -> Result<String> {
         let Machine { name, address, .. } = self.machine;
-        let ended = tokio::time::timeout(STEP_LIMIT, child.wait_with_output()).await;
-        let ended = ended.with_context(|| format!("{name} ({address}) does not answer"))??;
+        let ended = tokio::time::timeout(STEP_TIMEOUT, child.wait_with_output()).await;
+        let ended = ended.with_context(|| format!("{name} ({address}) does not respond"))??;
         let said = String::from_utf8_lossy(&ended.stderr);
         let hint = if ended.status.code() == Some(255) {
-            " (--ssh sets how machines are reached)"
+            " (--ssh sets the command that connects to machines)"
         } else {
             ""
         };
@@ -119,7 +119,7 @@ impl Remote<'_> {
         self.finish(self.spawn(step, Stdio::null())?).await
     }
 
-    /// Keeps other upgrades out until the answer is dropped, or this process ends.
+    /// Keeps other upgrades out until the response is dropped, or this process ends.
     pub async fn lock(self) -> Result<Child> {
         let mut child = self.spawn(&["lock"], Stdio::piped())?;
         if child
@@ -131,7 +131,7 @@ impl Remote<'_> {
             .is_err()
         {
             self.finish(child).await?;
-            bail!("--ssh: the command ended without running anything");
+            bail!("--ssh: the command exited without running anything");
         }
         Ok(child)
     }

@@ -4,8 +4,8 @@
 //! Notices arrive at the store's peer port, which is open also while a master waits for a majority.
 
 mod notice;
+mod notify;
 mod peer_port;
-mod present;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -14,15 +14,15 @@ use anyhow::{Result, anyhow, ensure};
 use tokio::sync::watch;
 
 use notice::{Key, Notice};
+pub use notify::notify_of_reset;
 pub use peer_port::PeerPort;
-pub use present::present_reset;
 
 /// The notice that stopped this master, below `DATA_DIR/server`.
 pub const FILE: &str = "left-out.json";
 
 /// Whether this master was left out. Clones share it.
 #[derive(Clone, Default)]
-pub struct LeftOut {
+pub struct Fenced {
     /// The id of this master's cluster, once its store is open.
     cluster: Arc<OnceLock<u64>>,
     notice: watch::Sender<Option<Notice>>,
@@ -32,7 +32,7 @@ pub struct LeftOut {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Response {
-    /// This master stops for good.
+    /// This master stops permanently.
     Stopped = 1,
     /// Its cluster is not among those that the notice ends.
     OtherCluster = 2,
@@ -40,11 +40,11 @@ enum Response {
     TryAgain = 4,
 }
 
-impl LeftOut {
+impl Fenced {
     /// Takes notices for this cluster from now on. An error if one has ended it before.
     pub fn admit(&self, server: &Path, cluster: u64) -> Result<()> {
         self.cluster.get_or_init(|| cluster);
-        shown(server, cluster).map_or(Ok(()), |notice| Err(last_words(server, &notice)))
+        shown(server, cluster).map_or(Ok(()), |notice| Err(last_log_lines(server, &notice)))
     }
 
     /// Returns when this master must stop, with what it says then.
@@ -52,7 +52,7 @@ impl LeftOut {
         let mut notices = self.notice.subscribe();
         let notice = notices.wait_for(Option::is_some).await.ok();
         let notice = notice.and_then(|notice| notice.clone());
-        last_words(server, &notice.expect("`self` holds the sender"))
+        last_log_lines(server, &notice.expect("`self` holds the sender"))
     }
 
     /// Acts on a signed notice. Writes a file.
@@ -61,7 +61,7 @@ impl LeftOut {
             return Response::TryAgain;
         };
         let Some(notice) = key.verify(signed) else {
-            tracing::warn!("ignored a notice of a cluster reset: its signature is wrong");
+            tracing::warn!("ignored a cluster reset notice: invalid signature");
             return Response::BadSignature;
         };
         if !notice.ends(*cluster) {
@@ -69,7 +69,7 @@ impl LeftOut {
         }
         let saved = atomic_file::write_private(&server.join(FILE), notice.to_json());
         self.notice.send_replace(Some(notice));
-        // With a full disk it stops all the same, and is told again after its next start.
+        // With a full disk it stops all the same, and is notified again after its next start.
         saved.map_or(Response::TryAgain, |()| Response::Stopped)
     }
 }
@@ -102,7 +102,7 @@ pub fn refuse_reset(server: &Path, cluster: u64) -> Result<()> {
     Ok(())
 }
 
-fn last_words(server: &Path, notice: &Notice) -> anyhow::Error {
+fn last_log_lines(server: &Path, notice: &Notice) -> anyhow::Error {
     anyhow!(
         "the cluster was restored or reset without this master, and now runs at {}. This master's data are outdated, so it \
          does not serve. To make it a master again, run `{}` on this machine",
@@ -149,17 +149,17 @@ mod tests {
             (1, sign("another key", 2, &[1]), Response::BadSignature),
             (1, Vec::new(), Response::BadSignature),
         ] {
-            let (directory, left_out) = (master("key"), LeftOut::default());
+            let (directory, left_out) = (master("key"), Fenced::default());
             let server = directory.path();
             assert_eq!(left_out.receive(server, &signed), Response::TryAgain);
             left_out.admit(server, cluster).unwrap();
             assert_eq!(left_out.receive(server, &signed), expect);
             let stops = expect == Response::Stopped;
             assert_eq!(left_out.wait(server).now_or_never().is_some(), stops);
-            assert_eq!(LeftOut::default().admit(server, cluster).is_err(), stops);
+            assert_eq!(Fenced::default().admit(server, cluster).is_err(), stops);
             assert_eq!(refuse_reset(server, cluster).is_err(), stops);
             // It has rejoined.
-            LeftOut::default().admit(server, 3).unwrap();
+            Fenced::default().admit(server, 3).unwrap();
         }
     }
 }

@@ -1,9 +1,11 @@
-//! Signs of life: each master keeps a key under a lease, with the address of its API, and all follow whose key is there.
+//! Master leases: each master keeps a key under a lease, with the address of its API, and all watch these keys.
 //!
 //! A new leader gives every lease its full time again, so the lease of the leader before it would hold too long: it asks
 //! each master itself, once, and again those that did not answer as long as their key is there.
 //!
 //! A master with a low disk keeps no key while the others can do without it, so that clients go to them.
+//!
+//! Upstream: `pkg/controlplane/reconcilers/lease.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -29,30 +31,30 @@ pub(super) const PREFIX: &str = "/xebec/masters/";
 const TTL_SECONDS: i64 = 2;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 /// A master that takes no connection within this is not counted for now.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough for a server to see that it is none.
 const NO_TLS: &[u8] = b"\r\n\r\n\r\n";
 /// The wait after a call of the store that failed.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Keeps this master's sign until `stop`; then takes it away, so that nobody waits for its end.
-pub async fn keep_sign(store: Store, name: String, api: SocketAddr, stop: CancellationToken) {
+pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, stop: CancellationToken) {
     let (store, mut lease) = (store.with_reserve(), 0);
     let keeping = async {
         loop {
             if let Err(error) = keep_one(&store, &name, api, &mut lease).await {
-                tracing::debug!(%error, "the sign of life is made anew");
+                tracing::debug!(%error, "master lease lost; acquiring a new one");
                 tokio::time::sleep(RETRY).await;
             }
         }
     };
     stop.run_until_cancelled(keeping).await;
     if lease != 0
-        && tokio::time::timeout(ANSWER_LIMIT, store.lease_revoke(lease))
+        && tokio::time::timeout(RESPONSE_TIMEOUT, store.lease_revoke(lease))
             .await
             .is_err()
     {
-        tracing::debug!("the sign of life ends by itself");
+        tracing::debug!("failed to revoke the master lease; it will expire");
     }
 }
 
@@ -61,7 +63,7 @@ fn has_stepped_back(store: &Store) -> bool {
     disk.is_low && !disk.blocks_writes
 }
 
-/// Makes the sign and renews it until it is gone, or this master steps back: then its lease expires.
+/// Makes the sign and renews it until it is gone, or this master steps down: then its lease expires.
 async fn keep_one(
     store: &Store,
     name: &str,
@@ -103,35 +105,37 @@ async fn keep_one(
     Ok(())
 }
 
-/// Follows which masters live: the addresses of their APIs by their names. Goes on as long as the store does.
-pub fn follow(store: Store, health: &Health) -> LivingMasters {
+/// Watches which masters are alive: the addresses of their APIs by their names. Runs as long as the store does.
+pub fn keep_watching(store: Store, health: &Health) -> LivingMasters {
     let (sender, living) = watch::channel(BTreeMap::new());
     let task = health.check("master-endpoints", api_server::TASK_FIX);
     tokio::spawn(async move {
         let done = CancellationToken::new();
-        let follow = || async {
+        let keep_watching = || async {
             while !sender.is_closed() {
-                match follow_once(&store, &sender).await {
+                match watch_once(&store, &sender).await {
                     Ok(()) | Err(Error::Stopped) => break,
-                    Err(error) => tracing::debug!(%error, "the masters' signs are read anew"),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to watch master leases; retrying")
+                    }
                 }
                 tokio::time::sleep(RETRY).await;
             }
             done.cancel();
         };
-        task.keep_running(done.clone(), follow).await;
+        task.keep_running(done.clone(), keep_watching).await;
     });
     living
 }
 
-/// Whose key is there, and who of them did not answer.
+/// Whose key is there, and who of them did not respond.
 #[derive(Default)]
-struct Signs {
+struct Heartbeats {
     masters: BTreeMap<String, SocketAddr>,
     silent: BTreeSet<String>,
 }
 
-impl Signs {
+impl Heartbeats {
     fn put(&mut self, key: &[u8], value: &[u8]) {
         let name = name(key);
         // One that has just been made is a sign in itself.
@@ -154,17 +158,17 @@ impl Signs {
         living
     }
 
-    /// Asks those masters and notes who does not answer.
+    /// Asks those masters and notes who does not respond.
     async fn ask(&mut self, names: Vec<String>) {
         let asked = names.into_iter().filter_map(|name| {
             let address = *self.masters.get(&name)?;
             Some(async move {
-                let answers = tokio::time::timeout(ANSWER_LIMIT, answers(address)).await;
-                (name, matches!(answers, Ok(Ok(()))))
+                let responds = tokio::time::timeout(RESPONSE_TIMEOUT, responds(address)).await;
+                (name, matches!(responds, Ok(Ok(()))))
             })
         });
-        for (name, answers) in join_all(asked).await {
-            match answers {
+        for (name, responds) in join_all(asked).await {
+            match responds {
                 true => self.silent.remove(&name),
                 false => self.silent.insert(name),
             };
@@ -172,9 +176,9 @@ impl Signs {
     }
 }
 
-/// Waits for a sign of the process there. The kernel takes connections for one that hangs, too, so it is told something that
+/// Probes the process there. The kernel accepts connections for one that hangs, too, so it is sent something that
 /// is no TLS: whoever lives refuses it.
-async fn answers(address: SocketAddr) -> std::io::Result<()> {
+async fn responds(address: SocketAddr) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(NO_TLS).await?;
     match stream.read(&mut [0]).await {
@@ -189,7 +193,7 @@ fn name(key: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-async fn follow_once(
+async fn watch_once(
     store: &Store,
     living: &watch::Sender<BTreeMap<String, SocketAddr>>,
 ) -> Result<(), Error> {
@@ -198,14 +202,14 @@ async fn follow_once(
         range: range.clone(),
         ..RangeRequest::default()
     };
-    let answer = store.range(request).await?;
-    let mut signs = Signs::default();
-    for kv in &answer.kvs {
-        signs.put(&kv.key, &kv.value);
+    let response = store.range(request).await?;
+    let mut heartbeats = Heartbeats::default();
+    for kv in &response.kvs {
+        heartbeats.put(&kv.key, &kv.value);
     }
     let mut watcher = store.watch(WatchRequest {
         range,
-        start_revision: answer.revision + 1,
+        start_revision: response.revision + 1,
         ..WatchRequest::default()
     })?;
     let mut leadership = store.leadership();
@@ -213,31 +217,33 @@ async fn follow_once(
     loop {
         let leads = leadership.borrow_and_update().is_leader;
         if leads && !led {
-            signs.ask(signs.masters.keys().cloned().collect()).await;
+            heartbeats
+                .ask(heartbeats.masters.keys().cloned().collect())
+                .await;
         }
         led = leads;
-        let now = signs.living();
+        let now = heartbeats.living();
         living.send_if_modified(|known| {
             let differs = *known != now;
             known.clone_from(&now);
             differs
         });
         tokio::select! {
-            taken = take_in(&mut watcher, &mut signs) => taken?,
+            taken = take_in(&mut watcher, &mut heartbeats) => taken?,
             changed = leadership.changed() => changed.map_err(|_| Error::Stopped)?,
-            () = tokio::time::sleep(RETRY), if leads && !signs.silent.is_empty() => {
-                signs.ask(signs.silent.iter().cloned().collect()).await;
+            () = tokio::time::sleep(RETRY), if leads && !heartbeats.silent.is_empty() => {
+                heartbeats.ask(heartbeats.silent.iter().cloned().collect()).await;
             }
         }
     }
 }
 
-async fn take_in(watcher: &mut Watcher, signs: &mut Signs) -> Result<(), Error> {
+async fn take_in(watcher: &mut Watcher, heartbeats: &mut Heartbeats) -> Result<(), Error> {
     let batch = watcher.next().await.map_err(|_| Error::NoLeader)?;
     for event in &batch.events {
         match event.kind {
-            EventKind::Put => signs.put(&event.kv.key, &event.kv.value),
-            EventKind::Delete => signs.remove(&event.kv.key),
+            EventKind::Put => heartbeats.put(&event.kv.key, &event.kv.value),
+            EventKind::Delete => heartbeats.remove(&event.kv.key),
         }
     }
     Ok(())
@@ -248,7 +254,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_does_not_answer_is_not_counted_until_it_does() {
+    async fn an_unresponsive_master_is_not_counted_until_it_responds() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let here = listener.local_addr().unwrap();
         let hangs = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -256,23 +262,23 @@ mod tests {
         // Closed at once, as a server does that is spoken to in no TLS.
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         let gone = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
-        let mut signs = Signs::default();
-        signs.put(b"/xebec/masters/a", here.to_string().as_bytes());
-        signs.put(b"/xebec/masters/b", gone.to_string().as_bytes());
-        let names = |signs: &Signs| signs.living().into_keys().collect::<String>();
-        assert_eq!(names(&signs), "ab");
-        signs.ask(vec!["a".to_owned(), "b".to_owned()]).await;
-        assert_eq!(names(&signs), "a");
-        signs.put(b"/xebec/masters/b", gone.to_string().as_bytes());
-        assert_eq!(names(&signs), "ab", "it gave a sign");
-        signs.put(b"/xebec/masters/c", hanging.to_string().as_bytes());
-        signs.ask(vec!["c".to_owned()]).await;
+        let mut heartbeats = Heartbeats::default();
+        heartbeats.put(b"/xebec/masters/a", here.to_string().as_bytes());
+        heartbeats.put(b"/xebec/masters/b", gone.to_string().as_bytes());
+        let names = |heartbeats: &Heartbeats| heartbeats.living().into_keys().collect::<String>();
+        assert_eq!(names(&heartbeats), "ab");
+        heartbeats.ask(vec!["a".to_owned(), "b".to_owned()]).await;
+        assert_eq!(names(&heartbeats), "a");
+        heartbeats.put(b"/xebec/masters/b", gone.to_string().as_bytes());
+        assert_eq!(names(&heartbeats), "ab", "it gave a sign");
+        heartbeats.put(b"/xebec/masters/c", hanging.to_string().as_bytes());
+        heartbeats.ask(vec!["c".to_owned()]).await;
         assert_eq!(
-            names(&signs),
+            names(&heartbeats),
             "ab",
             "the kernel takes the connection, nobody answers"
         );
-        signs.remove(b"/xebec/masters/a");
-        assert_eq!(names(&signs), "b");
+        heartbeats.remove(b"/xebec/masters/a");
+        assert_eq!(names(&heartbeats), "b");
     }
 }

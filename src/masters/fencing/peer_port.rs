@@ -1,4 +1,4 @@
-//! Notices on the store's peer port: told from the members' protocol by their first bytes, behind the same mutual TLS.
+//! Notices on the store's peer port: distinguished from the peer protocol by their first bytes, behind the same mutual TLS.
 //!
 //! A notice is `MAGIC | length (u16) | signed notice`, its response one byte. To a member of 0.2 the magic is the length of a
 //! frame that is too large: it closes the connection.
@@ -13,11 +13,11 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
-use super::LeftOut;
+use super::Fenced;
 
 const MAGIC: [u8; 4] = *b"RSET";
 /// How long a caller may take to show what it wants.
-const FIRST_BYTES_LIMIT: Duration = Duration::from_secs(5);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections that have not shown it yet.
 const MAX_UNSORTED: usize = 64;
 
@@ -29,7 +29,7 @@ pub struct PeerPort {
     pub tcp: Tcp,
     /// `DATA_DIR/server`
     pub server: PathBuf,
-    pub left_out: LeftOut,
+    pub fenced: Fenced,
 }
 
 #[async_trait]
@@ -59,7 +59,7 @@ impl PeerListener for Listener {
         loop {
             tokio::select! {
                 stream = self.inner.accept(), if self.unsorted.len() < MAX_UNSORTED => {
-                    let sorted = timeout(FIRST_BYTES_LIMIT, self.port.clone().sort(stream?));
+                    let sorted = timeout(FIRST_BYTES_TIMEOUT, self.port.clone().sort(stream?));
                     self.unsorted.spawn(async { sorted.await.ok()?.ok()? });
                 }
                 Some(sorted) = self.unsorted.join_next() => {
@@ -73,7 +73,7 @@ impl PeerListener for Listener {
 }
 
 impl PeerPort {
-    /// Answers a notice; returns any other connection unread.
+    /// Handles a notice; returns any other connection unread.
     async fn sort(self, stream: Stream) -> io::Result<Option<Stream>> {
         // Larger reads pass the buffer by.
         let mut stream = BufReader::with_capacity(MAGIC.len(), stream);
@@ -83,7 +83,7 @@ impl PeerPort {
         stream.consume(MAGIC.len());
         let mut signed = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut signed).await?;
-        let response = spawn_blocking(move || self.left_out.receive(&self.server, &signed));
+        let response = spawn_blocking(move || self.fenced.receive(&self.server, &signed));
         stream.write_u8(response.await? as u8).await?;
         stream.shutdown().await.map(|()| None)
     }

@@ -1,12 +1,14 @@
-//! The masters' keys in the store, sealed under the server token: written when they change, taken out again where only the
-//! store was restored. What a change of CA or keys replaces is decided there: in one transaction, which every master follows.
+//! The masters' keys in the store, encrypted with the server token: written when they change, taken out again where only the
+//! store was restored. A rotation of the CA or keys is decided there, in one transaction, which every master then applies.
+//!
+//! Upstream: `cmd/kubeadm/app/phases/copycerts`.
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use api_server::{Pki, RotatedFiles};
 use bytes::Bytes;
+use pki::{Pki, RotatedFiles};
 use raft_store::{
     Compare, CompareOp, CompareTarget, Config, KeyRange, KeyValue, PutRequest, RangeRequest,
     RequestOp, Store, TxnRequest, WatchRequest,
@@ -14,20 +16,20 @@ use raft_store::{
 
 use super::bundle::Bundle;
 use super::staging::Staging;
-use super::{seal, server_token};
+use super::{encryption, server_token};
 use crate::join_token::JoinToken;
 
-/// Outside of what Kubernetes' objects lie under.
+/// Outside of what Kubernetes' objects are stored under.
 pub const KEY: &[u8] = b"/xebec/masters-bundle";
-pub const NO_KEYS: &str = "the store holds no keys of a cluster's masters";
+pub const NO_KEYS: &str = "the store contains no cluster keys";
 /// How often a write is tried that others overtake.
 const ATTEMPTS: u32 = 8;
 /// The wait after a call of the store that failed.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The keys as the store has them.
-struct Kept {
-    /// None if they are sealed under another server token than this master's.
+struct StoredKeys {
+    /// None if they are encrypted with another server token than this master's.
     bundle: Option<Bundle>,
     revision: i64,
 }
@@ -36,18 +38,18 @@ struct Kept {
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     match kept(store, server).await? {
         None => Ok(false),
-        Some(Kept {
+        Some(StoredKeys {
             bundle: Some(bundle),
             ..
         }) => bundle.write_rotated(server),
         Some(_) => {
-            tracing::warn!("the masters' keys in the store are sealed under another server token");
+            tracing::warn!("the cluster keys in the store are encrypted with another server token");
             Ok(false)
         }
     }
 }
 
-/// Puts the keys of this master into the store, unless they lie there as they are.
+/// Puts the keys of this master into the store, unless they are there as they are.
 pub async fn keep_bundle(store: &Store, server: &Path) -> Result<()> {
     // It is one of them, and made here if there is none.
     server_token::read_or_create(server)?;
@@ -66,10 +68,10 @@ pub async fn keep_bundle(store: &Store, server: &Path) -> Result<()> {
             return Ok(());
         }
     }
-    bail!("the masters' keys change all the time")
+    bail!("too many conflicting updates of the cluster keys; try again")
 }
 
-/// Changes the CA or a key for all masters at once: the new files, by name, take the place of the old ones.
+/// Rotates the CA or a key on all masters at once: the new files replace the old ones of the same name.
 pub async fn replace<E>(
     store: &Store,
     server: &Path,
@@ -77,9 +79,9 @@ pub async fn replace<E>(
 ) -> Result<Result<(), E>> {
     for _ in 0..ATTEMPTS {
         let kept = kept(store, server).await?;
-        let kept = kept.context("the store has no keys of masters yet")?;
+        let kept = kept.context("the store contains no cluster keys yet")?;
         let (bundle, revision) = (kept.bundle, kept.revision);
-        let bundle = bundle.context("the masters' keys are sealed under another server token")?;
+        let bundle = bundle.context("the cluster keys are encrypted with another server token")?;
         let files = match change(&bundle.rotated()?) {
             Ok(files) => files,
             Err(error) => return Ok(Err(error)),
@@ -88,19 +90,19 @@ pub async fn replace<E>(
             return Ok(Ok(()));
         }
     }
-    bail!("the masters' keys change all the time")
+    bail!("too many conflicting updates of the cluster keys; try again")
 }
 
 /// Takes over every change, as long as the store goes on.
-pub async fn follow(store: Store, server: std::path::PathBuf, pki: Pki) {
+pub async fn keep_watching(store: Store, server: std::path::PathBuf, pki: Pki) {
     // Files have changed that are not taken over yet.
     let mut due = false;
     loop {
-        match follow_once(&store, &server, &pki, &mut due).await {
+        match watch_once(&store, &server, &pki, &mut due).await {
             Err(error) if is_over(&error) => return,
             Err(error) => tracing::warn!(
                 error = format!("{error:#}"),
-                "the masters' keys are read anew"
+                "failed to watch the cluster keys; retrying"
             ),
             Ok(()) => return,
         }
@@ -112,7 +114,7 @@ fn is_over(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(raft_store::Error::Stopped))
 }
 
-async fn follow_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> Result<()> {
+async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> Result<()> {
     let mut changes = store.watch(WatchRequest {
         range: KeyRange::single(Bytes::from_static(KEY)),
         ..WatchRequest::default()
@@ -121,28 +123,28 @@ async fn follow_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) ->
         // Read after the watch has begun, so that none is missed.
         *due |= adopt(store, server).await?;
         if *due {
-            tracing::info!("the cluster's CA or keys have changed: taking them over");
+            tracing::info!("the cluster's CA or keys have changed: reloading them");
             pki.reload()?;
             *due = false;
         }
         if changes.next().await.is_err() {
             // Closed or compacted away: a read says which. What it finds new is due.
             *due |= adopt(store, server).await?;
-            bail!("the watch broke off");
+            bail!("the watch on the cluster keys ended");
         }
     }
 }
 
-async fn kept(store: &Store, server: &Path) -> Result<Option<Kept>> {
+async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
     let Some(kv) = read(store, false).await? else {
         return Ok(None);
     };
     let token = server_token::read_or_create(server)?;
-    let bundle = match seal::open(&token.bootstrap.secret, &kv.value) {
+    let bundle = match encryption::decrypt(&token.bootstrap.secret, &kv.value) {
         Ok(plain) => Some(Bundle::from_json(&plain)?),
         Err(_) => None,
     };
-    Ok(Some(Kept {
+    Ok(Some(StoredKeys {
         bundle,
         revision: kv.mod_revision,
     }))
@@ -158,7 +160,7 @@ async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Re
     };
     let put = PutRequest {
         key: Bytes::from_static(KEY),
-        value: sealed(server, bundle)?,
+        value: encrypted(server, bundle)?,
         ..PutRequest::default()
     };
     let txn = TxnRequest {
@@ -170,9 +172,9 @@ async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Re
 }
 
 /// The value of [`KEY`] that holds this bundle.
-pub fn sealed(server: &Path, bundle: &Bundle) -> Result<Bytes> {
+pub fn encrypted(server: &Path, bundle: &Bundle) -> Result<Bytes> {
     let token = server_token::read_or_create(server)?;
-    Ok(seal::seal(&token.bootstrap.secret, &bundle.to_json())?.into())
+    Ok(encryption::encrypt(&token.bootstrap.secret, &bundle.to_json())?.into())
 }
 
 async fn read(store: &Store, serializable: bool) -> Result<Option<KeyValue>> {
@@ -181,16 +183,16 @@ async fn read(store: &Store, serializable: bool) -> Result<Option<KeyValue>> {
         serializable,
         ..RangeRequest::default()
     };
-    let answer = store.range(request).await?;
-    Ok(answer.kvs.into_iter().next())
+    let response = store.range(request).await?;
+    Ok(response.kvs.into_iter().next())
 }
 
 /// Takes the keys out of the store in `server` and writes them as files, where they are missing.
 pub async fn recover(server: &Path, token: &JoinToken) -> Result<()> {
     let store = Store::open(Config::new(server.join("store"))).await?;
-    let sealed = read(&store, true).await;
+    let encrypted = read(&store, true).await;
     store.shutdown().await;
-    let bundle = open_bundle(sealed?.map(|kv| kv.value), token)?;
+    let bundle = open_bundle(encrypted?.map(|kv| kv.value), token)?;
     // All or none: a CA without its key would keep this from being tried again.
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;
@@ -198,14 +200,14 @@ pub async fn recover(server: &Path, token: &JoinToken) -> Result<()> {
 }
 
 /// The bundle in the value of [`KEY`].
-pub fn open_bundle(sealed: Option<Bytes>, token: &JoinToken) -> Result<Bundle> {
-    let plain = seal::open(&token.bootstrap.secret, &sealed.context(NO_KEYS)?).context(
-        "the cluster's keys cannot be opened: --token must be the server token, which was in DATA_DIR/server/token",
+pub fn open_bundle(encrypted: Option<Bytes>, token: &JoinToken) -> Result<Bundle> {
+    let plain = encryption::decrypt(&token.bootstrap.secret, &encrypted.context(NO_KEYS)?).context(
+        "cannot decrypt the cluster keys: --token must be the server token, which was in DATA_DIR/server/token",
     )?;
     let bundle = Bundle::from_json(&plain)?;
     ensure!(
         bundle.had_ca(&token.ca_hash)?,
-        "the store is of another cluster than the token: it never had a CA with the hash {}",
+        "the store belongs to another cluster than the token: it never had a CA with the hash {}",
         hex::encode(token.ca_hash)
     );
     Ok(bundle)

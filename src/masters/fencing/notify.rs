@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use api_server::StoreTls;
 use bytes::Bytes;
 use futures::future::join_all;
 use health::Check;
+use pki::StoreTls;
 use raft_store::{KeyRange, PutRequest, RangeRequest, Store, Tcp};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -19,12 +19,12 @@ use super::{Response, peer_port};
 use crate::masters::member::peer_tls;
 use crate::masters::reset::record::{self, Record};
 
-/// Short, since two former masters that come back together accept writes until they are told.
+/// Short, since two former masters that come back together accept writes until they are notified.
 const PERIOD: Duration = Duration::from_secs(1);
-const RESPONSE_LIMIT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs until `stop`. `api` is where this master serves.
-pub fn present_reset(
+pub fn notify_of_reset(
     store: &Store,
     server: PathBuf,
     tls: &StoreTls,
@@ -32,7 +32,7 @@ pub fn present_reset(
     check: Check,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let presenter = Presenter {
+    let presenter = Notifier {
         store: store.clone(),
         server,
         tcp: Tcp::new(peer_tls(tls)),
@@ -44,14 +44,14 @@ pub fn present_reset(
     }
 }
 
-struct Presenter {
+struct Notifier {
     store: Store,
     server: PathBuf,
     tcp: Tcp,
     api: String,
 }
 
-impl Presenter {
+impl Notifier {
     async fn run(&self) -> Result<()> {
         let mut warned = BTreeSet::new();
         loop {
@@ -92,14 +92,14 @@ impl Presenter {
         let urls = Vec::from_iter(record.unaware.clone());
         let shown = urls.iter();
         let shown =
-            shown.map(|url| timeout(RESPONSE_LIMIT, peer_port::show(&self.tcp, url, &signed)));
+            shown.map(|url| timeout(RESPONSE_TIMEOUT, peer_port::show(&self.tcp, url, &signed)));
         for (url, response) in urls.iter().zip(join_all(shown).await) {
             let is_joining = members.iter().any(|member| member.peer_urls.contains(url));
             match response {
                 Ok(Ok(byte)) if byte == Response::Stopped as u8 => {
                     tracing::info!(
                         url,
-                        "a master that was left out has stopped: `xebec cluster rejoin` there brings it back"
+                        "a master excluded by the restore or reset has stopped: run `xebec cluster rejoin` on it to bring it back"
                     );
                     record.unaware.remove(url);
                 }
@@ -130,7 +130,7 @@ impl Presenter {
             ..PutRequest::default()
         });
         if let Err(error) = put.await {
-            tracing::debug!(%error, "the record of the reset was not updated");
+            tracing::debug!(%error, "failed to update the cluster reset record");
         }
     }
 }

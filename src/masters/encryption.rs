@@ -1,0 +1,94 @@
+//! Encryption with a token's secret: AES-256-GCM with a key that PBKDF2 derives. Pure except for the salt and the nonce.
+
+use std::num::NonZeroU32;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use aws_lc_rs::pbkdf2;
+use rand::Rng;
+
+/// The format version: the first byte of the encrypted data.
+const VERSION: u8 = 1;
+const SALT_BYTES: usize = 16;
+/// A token's secret holds 82 random bits, so this need not be many.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
+/// Additional authenticated data, so that no other ciphertext is mistaken for a key bundle.
+const PURPOSE: &[u8] = b"xebec masters bundle";
+
+/// `VERSION | salt | nonce | ciphertext and tag`
+pub fn encrypt(secret: &str, plain: &[u8]) -> Result<Vec<u8>> {
+    let mut salt = [0; SALT_BYTES];
+    rand::rng().fill(&mut salt);
+    let mut data = plain.to_vec();
+    let nonce = key(secret, &salt)?
+        .seal_in_place_append_tag(Aad::from(PURPOSE), &mut data)
+        .map_err(|_| anyhow!("failed to encrypt the cluster keys"))?;
+    let mut encrypted = vec![VERSION];
+    encrypted.extend(salt);
+    encrypted.extend(nonce.as_ref());
+    encrypted.extend(data);
+    Ok(encrypted)
+}
+
+/// The plaintext, if the secret is the right one.
+pub fn decrypt(secret: &str, encrypted: &[u8]) -> Result<Vec<u8>> {
+    let (version, rest) = encrypted
+        .split_first()
+        .context("the encrypted data is empty")?;
+    ensure!(
+        *version == VERSION,
+        "the data was encrypted by another version of Xebec"
+    );
+    let parts = rest
+        .split_at_checked(SALT_BYTES)
+        .and_then(|(salt, rest)| Some((salt, rest.split_at_checked(NONCE_LEN)?)));
+    let (salt, (nonce, data)) = parts.context("the encrypted data is truncated")?;
+    let nonce = Nonce::try_assume_unique_for_key(nonce)
+        .map_err(|_| anyhow!("the encrypted data is truncated"))?;
+    let mut data = data.to_vec();
+    let plain = key(secret, salt)?
+        .open_in_place(nonce, Aad::from(PURPOSE), &mut data)
+        .map_err(|_| anyhow!("the data was encrypted with another token"))?;
+    Ok(plain.to_vec())
+}
+
+fn key(secret: &str, salt: &[u8]) -> Result<RandomizedNonceKey> {
+    let mut key = [0; 32];
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        ITERATIONS,
+        salt,
+        secret.as_bytes(),
+        &mut key,
+    );
+    RandomizedNonceKey::new(&AES_256_GCM, &key)
+        .map_err(|_| anyhow!("failed to derive the encryption key"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_secret_opens() {
+        let encrypted = encrypt("0123456789abcdef", b"keys").expect("sealed");
+        assert_eq!(
+            decrypt("0123456789abcdef", &encrypted).expect("opened"),
+            b"keys"
+        );
+        assert!(!encrypted.windows(4).any(|part| part == b"keys"));
+        let again = encrypt("0123456789abcdef", b"keys").expect("sealed");
+        assert_ne!(encrypted, again);
+        let check = |secret: &str, encrypted: &[u8], expect: &str| {
+            let error = decrypt(secret, encrypted).expect_err("refused").to_string();
+            assert!(error.contains(expect), "{error}");
+        };
+        check("0123456789abcdee", &encrypted, "another token");
+        let mut changed = encrypted.clone();
+        *changed.last_mut().expect("a byte") ^= 1;
+        check("0123456789abcdef", &changed, "another token");
+        check("0123456789abcdef", &encrypted[..20], "truncated");
+        check("0123456789abcdef", &[], "nothing");
+        check("0123456789abcdef", &[9, 9], "another version");
+    }
+}

@@ -1,0 +1,36 @@
+//! Polls for a condition that has no event: a service that starts, a machine that comes back.
+//!
+//! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/wait`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tokio::time::{Instant, sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// One attempt against a server that hangs must not use up the whole timeout.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Polls until `attempt` succeeds; after `deadline` its last error is returned.
+pub async fn until<T>(deadline: Duration, attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    every(POLL_INTERVAL, deadline, attempt).await
+}
+
+/// [`until`] with another period, for an expensive attempt.
+pub async fn every<T>(
+    period: Duration,
+    deadline: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    let begun = Instant::now();
+    loop {
+        match timeout(ATTEMPT_TIMEOUT, attempt())
+            .await
+            .context("timed out")
+            .flatten()
+        {
+            Err(_) if begun.elapsed() < deadline => sleep(period).await,
+            outcome => return outcome,
+        }
+    }
+}
