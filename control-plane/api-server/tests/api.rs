@@ -36,7 +36,6 @@ use api_server::{
     ApiServer, AuditConfig, Config, MemoryStore, SecurityConfig, SecurityParts, Settings, Store,
     ensure_security_objects,
 };
-use pki::{Pki, PkiConfig};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::TcpStream;

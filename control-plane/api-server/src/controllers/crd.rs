@@ -246,8 +246,8 @@ fn decide(crds: &Crds, name: &Arc<str>) -> Option<StatusUpdate> {
     }
     // A built-in kind has its names for good.
     let own = crd.is_reserved.then_some(&crd.spec.names);
-    let synced = others.map(|other| &other.spec.accepted).chain(own);
-    let next = structural::next_status(&object, synced, Timestamp::now())?;
+    let taken = others.map(|other| &other.spec.accepted).chain(own);
+    let next = structural::next_status(&object, taken, Timestamp::now())?;
     Some(StatusUpdate {
         name: name.clone(),
         revision: crd.object.revision,

@@ -38,7 +38,7 @@ fn summary() -> String {
 /// An agent that serves its summary, at this port.
 async fn agent(cluster: &Cluster) -> u16 {
     let identity = cluster.pki.node_identity("n", &[LOOPBACK]);
-    let files = identity.expect("certificates").registry;
+    let files = identity.expect("certificates").serving;
     let chain = CertificateDer::pem_file_iter(&files.certificate).expect("a certificate");
     let chain = chain.collect::<Result<_, _>>().expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(&files.key).expect("a key");
@@ -94,7 +94,7 @@ async fn cluster() -> Cluster {
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
         }});
         let path = format!("/api/v1/nodes/{name}/status");
-        let patched = cluster.scrape(Verb::Patch, &path, crate::testing::cluster::MERGE, &status);
+        let patched = cluster.ask(Verb::Patch, &path, crate::testing::cluster::MERGE, &status);
         patched.await.expect("patched");
     }
     let account = json!({"metadata": {"name": "default"}});
@@ -198,7 +198,7 @@ async fn what_is_not_there_or_not_allowed_is_refused() {
         ),
     ] {
         let refused = cluster
-            .scrape(Verb::Get, &format!("{METRICS}/{path}"), JSON, &Value::Null)
+            .ask(Verb::Get, &format!("{METRICS}/{path}"), JSON, &Value::Null)
             .await;
         assert_eq!(refused.expect_err(path), (code, message.to_owned()));
     }

@@ -218,7 +218,7 @@ impl View {
             match change {
                 Change::Exists(object) => existing.push(object),
                 Change::Complete(revision) => {
-                    let Some(entries) = self.patiently(&existing).await else {
+                    let Some(entries) = self.convert_with_retries(&existing).await else {
                         return false;
                     };
                     let pairs = existing.drain(..).zip(&entries);
@@ -235,7 +235,7 @@ impl View {
         };
         let revision = last.revision;
         let objects: Vec<_> = events.iter().filter_map(|e| e.current.clone()).collect();
-        let Some(entries) = self.patiently(&objects).await else {
+        let Some(entries) = self.convert_with_retries(&objects).await else {
             return false;
         };
         let mut entries = entries.into_iter();
@@ -257,7 +257,7 @@ impl View {
 
     /// Converts objects, however long the webhook fails: those who wait are notified of each failure. None if one of them was changed
     /// meanwhile, perhaps because it could not be converted.
-    async fn patiently(&self, objects: &[Arc<CachedObject>]) -> Option<Vec<Entry>> {
+    async fn convert_with_retries(&self, objects: &[Arc<CachedObject>]) -> Option<Vec<Entry>> {
         let is_newest = |object: &Arc<CachedObject>| {
             let newest = self.source.get(&object.key);
             newest.is_some_and(|newest| newest.revision == object.revision)

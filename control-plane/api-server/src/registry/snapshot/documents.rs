@@ -28,10 +28,10 @@ impl Documents {
         name: &str,
         make: impl FnOnce() -> Result<Vec<u8>, E>,
     ) -> Result<Document, E> {
-        if let Some((at, crds)) = self.0.lock().get(name)
+        if let Some((at, cached)) = self.0.lock().get(name)
             && *at == state
         {
-            return Ok(crds.clone());
+            return Ok(cached.clone());
         }
         let body = make()?;
         let document = Document {
