@@ -343,6 +343,8 @@ mod tests {
                 (Handling::Warned, _) => format!("ignored with a warning unless {values}"),
                 (Handling::Refused, _) => format!("refused unless {values}"),
             };
+            let fate = fate.replace("unless unset, ", "if set, except to ");
+            let fate = fate.replace("unless unset", "if set");
             let rest = format!("{fate} | {}", row.why);
             match lines.iter_mut().find(|(_, known)| *known == rest) {
                 Some((names, _)) => *names += &format!(", --{}", row.name),
