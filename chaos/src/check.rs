@@ -102,7 +102,7 @@ const CHECKERS: &[(&str, &str, Check)] = &[
     ),
     (
         "revisions",
-        "no answer is older than what was answered before the call began, whichever member was asked",
+        "no response is older than what was answered before the call began, whichever member was asked",
         revision::check,
     ),
     (

@@ -122,10 +122,10 @@ async fn measure(args: &FailoverArgs) -> Result<()> {
         writes.push(write);
         binds.push(bound);
         cluster.start_member(leading)?;
-        cluster.await_answer(leading, LIMIT).await?;
+        cluster.await_response(leading, LIMIT).await?;
     }
     cluster.stop().await?;
-    // All figures are told before one of them is found too high.
+    // All results are printed before one of them is found too high.
     let write = summary("writes", &mut writes, args.write_limit);
     summary("a pod bound", &mut binds, args.bind_limit).and(write)
 }
@@ -175,7 +175,7 @@ async fn first(
         attempts.spawn_local(async move {
             loop {
                 match api.call(Method::POST, path, &body, ATTEMPT).await {
-                    // An attempt without an answer, or that at another master, has made it.
+                    // An attempt without a response, or that at another master, has made it.
                     Ok((200..300 | 409, _)) => return Instant::now(),
                     _ => sleep(RETRY).await,
                 }

@@ -148,7 +148,7 @@ pub enum By {
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
     Done {
-        /// Of the answer's header; 0 if it names none.
+        /// Of the response's header; 0 if it names none.
         revision: i64,
         succeeded: bool,
         /// One for each read, if it did not write.
@@ -156,11 +156,11 @@ pub enum Outcome {
     },
     /// A lease and for how long it was promised; 0 seconds: there is none.
     Lease { lease: i64, ttl_seconds: i64 },
-    /// No answer, or an error: it may have happened, may still happen, or never.
+    /// No response, or an error: it may have happened, may still happen, or never.
     Unknown { error: String },
 }
 
-/// A key as an answer showed it.
+/// A key as a response showed it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Seen {
     pub value: Value,
@@ -345,7 +345,7 @@ pub struct History {
 }
 
 impl Operation {
-    /// The transaction and its answer, if it has one.
+    /// The transaction and its response, if it has one.
     pub fn answered(&self) -> Option<(&Transaction, i64, bool, &[Option<Seen>])> {
         match (&self.call, &self.outcome) {
             (

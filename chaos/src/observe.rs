@@ -14,12 +14,12 @@ use crate::cluster::{Api, Cluster, Level, connect, leader};
 use crate::history::{Recovery, Symptom};
 
 /// How often members are asked who leads, and how long one may take to say so.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-const ANSWER_LIMIT: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A fault and how long it lasted.
 #[derive(Clone, Debug, Serialize)]
-pub struct Note {
+pub struct FaultRecord {
     pub from: Duration,
     pub to: Duration,
     pub text: String,
@@ -27,7 +27,7 @@ pub struct Note {
 
 /// Who led at a moment, as the member with the newest term says.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Look {
+pub struct Observation {
     pub at: Duration,
     pub leader: Option<usize>,
     pub term: u64,
@@ -36,8 +36,8 @@ pub struct Look {
 #[derive(Default)]
 pub struct Observed {
     pub leader: Option<usize>,
-    pub looks: Vec<Look>,
-    pub notes: Vec<Note>,
+    pub looks: Vec<Observation>,
+    pub notes: Vec<FaultRecord>,
     /// When the last fault ended.
     pub healed: Duration,
     pub symptoms: Vec<Symptom>,
@@ -45,9 +45,9 @@ pub struct Observed {
 }
 
 impl Observed {
-    fn add(&mut self, look: Look) {
+    fn add(&mut self, look: Observation) {
         self.leader = look.leader.or(self.leader);
-        let same = |last: &Look| (last.leader, last.term) == (look.leader, look.term);
+        let same = |last: &Observation| (last.leader, last.term) == (look.leader, look.term);
         if !self.looks.last().is_some_and(same) {
             self.looks.push(look);
         }
@@ -78,7 +78,7 @@ impl Source {
                 Ok((status.raft_term, says_it_leads(&status)))
             }
             Self::Master { name, api } => {
-                let (term, leads) = leader(api, ANSWER_LIMIT).await?;
+                let (term, leads) = leader(api, RESPONSE_TIMEOUT).await?;
                 Ok((term, leads.as_ref() == Some(name)))
             }
         }
@@ -116,7 +116,7 @@ pub fn watch_leader(
         loop {
             let mut newest: (u64, Option<usize>) = (0, None);
             for (number, source) in sources.iter_mut().enumerate() {
-                let Ok(Ok((term, leads))) = timeout(ANSWER_LIMIT, source.ask()).await else {
+                let Ok(Ok((term, leads))) = timeout(RESPONSE_TIMEOUT, source.ask()).await else {
                     source.forget();
                     continue;
                 };
@@ -127,12 +127,12 @@ pub fn watch_leader(
                     newest.1 = newest.1.or(leads);
                 }
             }
-            observed.borrow_mut().add(Look {
+            observed.borrow_mut().add(Observation {
                 at: start.elapsed(),
                 leader: newest.1,
                 term: newest.0,
             });
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }))
 }

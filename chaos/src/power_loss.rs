@@ -44,7 +44,7 @@ pub struct PowerLossArgs {
     /// The library that records (package disk-trace) [default: beside this program].
     #[arg(long, value_name = "FILE")]
     shim: Option<PathBuf>,
-    /// Members' data and logs lie here. What was there is removed.
+    /// Members' data and logs are here. What was there is removed.
     #[arg(long, value_name = "DIR", default_value = "power-loss")]
     data_dir: PathBuf,
 }

@@ -24,13 +24,13 @@ const OBJECTS: &str = "/api/v1/namespaces/recovery";
 /// The DaemonSet whose pods live through the faults, and its Service.
 const PEERS: &str = "peers";
 const CALL_LIMIT: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a pod that takes part runs first: it answers at port 8080.
 pub const SERVE: &str = "httpd -p 8080 -h /var/www";
 
 /// Prints what it does not reach. Arguments are addresses of pods and Services, and names.
-const REACH: &str = r#"
+const PROBE_SCRIPT: &str = r#"
 for target; do (timeout 3 wget -qO /dev/null "http://$target:8080/" 2>/dev/null || echo "$target") & done
 (timeout 3 nc "$API" 443 </dev/null >/dev/null 2>&1 || echo "the Service kubernetes") &
 wait
@@ -68,7 +68,7 @@ pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result
         let failure = works(cluster, master, &name).await.err();
         let took = start.elapsed() - at;
         if failure.is_some() && took <= RECOVERY_LIMIT {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         remove(cluster, &name).await?;
@@ -114,7 +114,9 @@ async fn reaches(pod: &Json, targets: &[String], kubernetes: &str) -> Result<()>
     let server = server.with_context(|| format!("{name} on {node} is Ready, but does not run"))?;
     let mut command = Command::new("nsenter");
     command.args(["--net", "--mount", "--target", &server.0.to_string()]);
-    command.args(["/bin/sh", "-c", REACH, "sh"]).args(targets);
+    command
+        .args(["/bin/sh", "-c", PROBE_SCRIPT, "sh"])
+        .args(targets);
     command
         .env_clear()
         .env("PATH", "/usr/bin:/bin")

@@ -1,4 +1,4 @@
-//! What a run was like, in figures and as one page that needs nothing else.
+//! What a run was like, in numbers and as one page that needs nothing else.
 
 mod page;
 mod timeline;
@@ -10,7 +10,7 @@ use crate::run::Run;
 
 pub use page::page;
 
-pub struct Figures {
+pub struct Statistics {
     pub calls: usize,
     pub unknown: usize,
     pub writes: usize,
@@ -24,7 +24,7 @@ pub struct Figures {
 
 const MS: f64 = 1e6;
 
-impl Figures {
+impl Statistics {
     pub fn of(run: &Run) -> Self {
         let operations = &run.history.operations;
         let unknown = operations

@@ -162,7 +162,7 @@ async fn one(args: &RolloutArgs, cluster: &mut Cluster, number: usize) -> Result
     let done = done.with_context(|| format!("run {number}: the rolling update"))?;
     workload::delete_pod(&mut api, &name).await?;
     cluster.start_member(leading)?;
-    cluster.await_answer(leading, LIMIT).await?;
+    cluster.await_response(leading, LIMIT).await?;
     Ok(Run {
         leader: cluster.members[leading].name.clone(),
         writes: writes - killed,
@@ -222,7 +222,7 @@ fn check_pods(starts: &Starts, bindings: &BTreeMap<String, BTreeSet<String>>) ->
 
 fn verdict(args: &RolloutArgs, runs: &[Run]) -> Result<()> {
     let times = |of: fn(&Run) -> Duration| runs.iter().map(of).collect::<Vec<_>>();
-    // All figures are told before one of them is found too high.
+    // All results are printed before one of them is found too high.
     let results = [
         summary("writes", &mut times(|run| run.writes), args.write_limit),
         summary("a pod bound", &mut times(|run| run.bound), args.bind_limit),

@@ -19,7 +19,7 @@ use crate::bench::store::{Client, Server, Start};
 
 /// The disk's delay, and whether the store must go on as if nothing were.
 const STEPS: &[(u64, bool)] = &[(0, true), (50, true), (200, true), (1000, false)];
-const BACK_LIMIT: Duration = Duration::from_secs(5);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A serializable read needs no disk.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 
@@ -104,8 +104,8 @@ async fn prove(args: &SlowDiskArgs) -> Result<()> {
     }
     set(&delay, 0)?;
     let back = back(&server).await?;
-    println!("a put is answered {back:?} after the disk is well again");
-    if back > BACK_LIMIT {
+    println!("a put is answered {back:?} after the disk has recovered");
+    if back > RETURN_TIMEOUT {
         failures.push(format!("back only after {back:?}"));
     }
     seen.stopping.set(true);
@@ -189,7 +189,7 @@ async fn back(server: &Server) -> Result<Duration> {
         let request = put("back", 0);
         match client.put(&request).await {
             Ok(_) => return Ok(start.elapsed()),
-            Err(error) => ensure!(start.elapsed() < 4 * BACK_LIMIT, "not back: {error:#}"),
+            Err(error) => ensure!(start.elapsed() < 4 * RETURN_TIMEOUT, "not back: {error:#}"),
         }
     }
 }
@@ -262,8 +262,8 @@ async fn check_all(server: &Server, seen: &Seen) -> Result<()> {
             key: key(number).into(),
             ..Default::default()
         };
-        let answer = client.range(&request).await?;
-        let kv = answer.kvs.first().context("an acknowledged put is lost")?;
+        let reply = client.range(&request).await?;
+        let kv = reply.kvs.first().context("an acknowledged put is lost")?;
         let found: u64 = std::str::from_utf8(&kv.value)?.parse()?;
         ensure!(
             found >= expect,

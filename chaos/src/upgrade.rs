@@ -46,7 +46,7 @@ impl Containers {
         })
     }
 
-    /// Judges them, and lets the agents remove them.
+    /// Checks them, and lets the agents remove them.
     pub async fn end(self, cluster: &Cluster) -> Result<Verdict> {
         let tally = self.clients.take();
         drop(self.clients);
@@ -127,7 +127,7 @@ async fn change_all(
             cluster.members[leader].kill().await?;
             sleep(BETWEEN).await;
             cluster.start_member(leader)?;
-            cluster.await_answer(leader, LIMIT).await?;
+            cluster.await_response(leader, LIMIT).await?;
             nemesis.note(begin, format!("kill leader [{leader}]"));
         }
     }

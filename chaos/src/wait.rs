@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::{Instant, sleep};
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks until it is well; its last complaint is the error.
 pub async fn until<T>(limit: Duration, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
@@ -16,7 +16,7 @@ pub async fn until<T>(limit: Duration, mut ask: impl AsyncFnMut() -> Result<T>) 
             Err(error) if Instant::now() > deadline => {
                 return Err(error.context(format!("not as asked within {limit:?}")));
             }
-            Err(_) => sleep(LOOK_EVERY).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }

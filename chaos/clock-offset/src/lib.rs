@@ -1,7 +1,7 @@
 //! A wrong clock for one process: loaded by `LD_PRELOAD`, it adds an offset to the time of day that `clock_gettime` tells.
-//! Time that only runs on (`CLOCK_MONOTONIC`) stays as it is: that is what a clock that is set anew does to a machine.
+//! Time that only runs on (`CLOCK_MONOTONIC`) stays as it is: that is what a clock that is stepped does to a machine.
 //!
-//! The offset, nanoseconds as eight bytes in the machine's order, lies in the file that `CLOCK_OFFSET_FILE` names; it is mapped,
+//! The offset, nanoseconds as eight bytes in the machine's order, is in the file that `CLOCK_OFFSET_FILE` names; it is mapped,
 //! so that it can jump while the process runs at no cost. Without the variable or the file the clock is right. Must not
 //! know whose clock it is.
 #![allow(unsafe_code)]

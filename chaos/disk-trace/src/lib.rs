@@ -73,7 +73,7 @@ impl Trace {
         Some(Mutex::new(trace))
     }
 
-    /// A process that cannot be recorded must not go on: its record would lie.
+    /// A process that cannot be recorded must not go on: its record would be wrong.
     fn write(&self, record: &Record<'_>) {
         let bytes = record.encode();
         if !calls::raw_write(self.file, &bytes) {
@@ -81,7 +81,7 @@ impl Trace {
         }
     }
 
-    /// The folder's inode and the name in it, if the path lies below what is recorded.
+    /// The folder's inode and the name in it, if the path is below what is recorded.
     fn place<'a>(&self, path: &'a CStr) -> Option<(u64, &'a [u8])> {
         let bytes = path.to_bytes();
         let below = bytes.strip_prefix(self.folder.as_slice())?;

@@ -1,6 +1,6 @@
 //! `bench api`: the verbs of a Kubernetes API server, measured by one client whatever server it is.
 //!
-//! The figures of upstream beside ours (kube-apiserver 1.36 with etcd 3.6 on a two-core machine shared with the client)
+//! The results of upstream beside ours (kube-apiserver 1.36 with etcd 3.6 on a two-core machine shared with the client)
 //! are for orientation; run this against both on one machine for a comparison that counts.
 
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ pub struct ApiArgs {
     /// Kubeconfig of the server under test.
     #[arg(long, value_name = "FILE", required_unless_present = "start")]
     pub kubeconfig: Option<PathBuf>,
-    /// A binary of Xebec that is started anew for each round. May be repeated: the others are compared with the first.
+    /// A binary of Xebec, or `scripts/upstream-server.sh`, that is started for each round. May be repeated: the others are compared
+    /// with the first.
     #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
     pub start: Vec<Start>,
     /// Rounds of each started server.

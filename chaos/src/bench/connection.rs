@@ -21,7 +21,7 @@ pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: Arc<str>,
     token: Option<Arc<str>>,
-    /// The form of answers that is asked for.
+    /// The form of responses that is asked for.
     pub accept: &'static str,
 }
 
@@ -55,7 +55,7 @@ impl Connection {
         })
     }
 
-    /// The same connection for requests that accept another form of answers.
+    /// The same connection for requests that accept another form of responses.
     pub fn accepting(&self, media_type: &'static str) -> Self {
         Self {
             accept: media_type,
@@ -63,7 +63,7 @@ impl Connection {
         }
     }
 
-    /// Sends a request; the answer's body is still to be read.
+    /// Sends a request; the response's body is still to be read.
     pub async fn send(
         &self,
         method: Method,
@@ -108,15 +108,15 @@ impl Connection {
 
     /// Sends and reads all of it; anything but success is an error.
     pub async fn call(&self, method: Method, path: &str, kind: &str, body: Bytes) -> Result<Bytes> {
-        let answer = self.succeed(method, path, kind, body).await?;
-        Ok(answer.collect().await?.to_bytes())
+        let reply = self.succeed(method, path, kind, body).await?;
+        Ok(reply.collect().await?.to_bytes())
     }
 
-    /// Reads an answer to its end and keeps none of it: to gather many long lists costs more than to serve them.
+    /// Reads a response to its end and keeps none of it: to gather many long lists costs more than to serve them.
     pub async fn length(&self, path: &str) -> Result<usize> {
-        let mut answer = self.succeed(Method::GET, path, "", Bytes::new()).await?;
+        let mut reply = self.succeed(Method::GET, path, "", Bytes::new()).await?;
         let mut length = 0;
-        while let Some(frame) = answer.frame().await {
+        while let Some(frame) = reply.frame().await {
             length += frame?.data_ref().map_or(0, Bytes::len);
         }
         Ok(length)

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::api::{CONFIG_MAPS, Kind, Setting, delete_all};
 use super::connection::Connection;
-use super::definitions::Definition;
+use super::definitions::Crd;
 use super::measure::{Row, print};
 use super::watch;
 
@@ -14,17 +14,17 @@ const THINGS: Kind = Kind {
     object: thing,
 };
 /// Both kinds are measured in turns, since the pace of a machine changes.
-const TURNS: usize = 4;
+const ROUNDS: usize = 4;
 const LISTS: usize = 25;
 const NOTHING: (f64, f64) = (0.0, 0.0);
 
 pub async fn run(setting: &Setting) -> Result<()> {
     let connection = &setting.connections[0];
-    let definition = Definition::new(&definition())?;
-    definition.remove(connection).await?;
-    definition.create(connection).await?;
-    definition.served(connection).await?;
-    let operations = setting.args.operations.div_ceil(TURNS);
+    let crd = Crd::new(&crd())?;
+    crd.remove(connection).await?;
+    crd.create(connection).await?;
+    crd.served(connection).await?;
+    let operations = setting.args.operations.div_ceil(ROUNDS);
     let create = async |kind: Kind, turn: usize| {
         let create = move |c: Connection, n: usize| async move {
             let object = (kind.object)(&format!("b{}", turn * operations + n));
@@ -48,10 +48,10 @@ pub async fn run(setting: &Setting) -> Result<()> {
         beside(list).await?,
     ];
     for kind in [THINGS, CONFIG_MAPS] {
-        delete_all(setting, kind.path, operations * TURNS).await?;
+        delete_all(setting, kind.path, operations * ROUNDS).await?;
     }
     rows.push(beside(async |kind, _| watch::run(setting, "watch", kind).await).await?);
-    definition.remove(connection).await?;
+    crd.remove(connection).await?;
     print(
         "Custom resources of 0.5 KB beside ConfigMaps; the goal is a rate of 0.70x",
         "ConfigMaps",
@@ -65,7 +65,7 @@ pub async fn run(setting: &Setting) -> Result<()> {
 async fn beside(measure: impl AsyncFn(Kind, usize) -> Result<Row>) -> Result<Row> {
     let mut custom = measure(THINGS, 0).await?;
     let mut built_in = measure(CONFIG_MAPS, 0).await?;
-    for turn in 1..TURNS {
+    for turn in 1..ROUNDS {
         custom.include(measure(THINGS, turn).await?)?;
         built_in.include(measure(CONFIG_MAPS, turn).await?)?;
     }
@@ -85,7 +85,7 @@ fn thing(name: &str) -> Value {
     })
 }
 
-fn definition() -> Value {
+fn crd() -> Value {
     let port = json!({"type": "object", "required": ["name"], "properties": {
         "name": {"type": "string", "maxLength": 63},
         "port": {"type": "integer", "minimum": 1, "maximum": 65535},

@@ -25,8 +25,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Between two questions whether something is served or gone.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// A definition, ready to be sent.
-pub struct Definition {
+/// A CRD, ready to be sent.
+pub struct Crd {
     path: String,
     /// Where its resources are served.
     resources: String,
@@ -37,24 +37,24 @@ pub async fn run(setting: &Setting) -> Result<()> {
     let args = &setting.args;
     let definitions = match &args.definitions_from {
         Some(folder) => folder::read(folder, args.definitions)?,
-        None => (0..args.definitions).map(made::definition).collect(),
+        None => (0..args.definitions).map(made::crd).collect(),
     };
-    let definitions: Result<Arc<[Definition]>> = definitions.iter().map(Definition::new).collect();
+    let definitions: Result<Arc<[Crd]>> = definitions.iter().map(Crd::new).collect();
     let definitions = definitions?;
     remove(setting, &definitions).await?;
     at_rest(&args.pid).await?;
     let idle = resident(&args.pid)?;
-    let after_answer = Arc::new(Mutex::new(Histogram::<u64>::new(3)?));
+    let after_response = Arc::new(Mutex::new(Histogram::<u64>::new(3)?));
     let create = {
-        let (definitions, after_answer) = (definitions.clone(), after_answer.clone());
+        let (definitions, after_response) = (definitions.clone(), after_response.clone());
         move |c: Connection, n: usize| {
-            let (definitions, after_answer) = (definitions.clone(), after_answer.clone());
+            let (definitions, after_response) = (definitions.clone(), after_response.clone());
             async move {
                 definitions[n].create(&c).await?;
                 let answered = Instant::now();
                 definitions[n].served(&c).await?;
                 let waited = answered.elapsed().as_micros() as u64;
-                after_answer.lock().record(waited)?;
+                after_response.lock().record(waited)?;
                 anyhow::Ok(())
             }
         }
@@ -73,8 +73,8 @@ pub async fn run(setting: &Setting) -> Result<()> {
         remove(setting, &definitions).await?;
     }
     let bytes: usize = definitions.iter().map(|d| d.body.len()).sum();
-    let after_answer = after_answer.lock();
-    let percentile = |q: f64| after_answer.value_at_quantile(q) as f64 / 1000.0;
+    let after_response = after_response.lock();
+    let percentile = |q: f64| after_response.value_at_quantile(q) as f64 / 1000.0;
     let row = Row {
         name: "create until served",
         operations: definitions.len(),
@@ -84,7 +84,7 @@ pub async fn run(setting: &Setting) -> Result<()> {
         reference: (0.0, 0.0),
     };
     let setting = format!(
-        "{} definitions of {} KB by one client; served {:.2} ms after the answer (median), {:.2} ms (p99); {} MB added, {:.2} s of CPU",
+        "{} CRDs of {} KB by one client; served {:.2} ms after the response (median), {:.2} ms (p99); {} MB added, {:.2} s of CPU",
         definitions.len(),
         bytes / definitions.len().max(1) / 1000,
         percentile(0.5),
@@ -96,7 +96,7 @@ pub async fn run(setting: &Setting) -> Result<()> {
     Ok(())
 }
 
-async fn remove(setting: &Setting, definitions: &Arc<[Definition]>) -> Result<()> {
+async fn remove(setting: &Setting, definitions: &Arc<[Crd]>) -> Result<()> {
     let all = definitions.clone();
     let remove = move |c: Connection, n: usize| {
         let all = all.clone();
@@ -107,21 +107,21 @@ async fn remove(setting: &Setting, definitions: &Arc<[Definition]>) -> Result<()
         .map(drop)
 }
 
-impl Definition {
-    pub fn new(definition: &Value) -> Result<Self> {
-        let versions = definition["spec"]["versions"].as_array();
+impl Crd {
+    pub fn new(crd: &Value) -> Result<Self> {
+        let versions = crd["spec"]["versions"].as_array();
         let version = versions
             .into_iter()
             .flatten()
             .find(|version| version["served"] == true)
             .and_then(|version| version["name"].as_str())
             .context("a definition serves no version")?;
-        let group = text(definition, "/spec/group")?;
-        let plural = text(definition, "/spec/names/plural")?;
+        let group = text(crd, "/spec/group")?;
+        let plural = text(crd, "/spec/names/plural")?;
         Ok(Self {
-            path: format!("{PATH}/{}", text(definition, "/metadata/name")?),
+            path: format!("{PATH}/{}", text(crd, "/metadata/name")?),
             resources: format!("/apis/{group}/{version}/{plural}?limit=1"),
-            body: definition.to_string().into(),
+            body: crd.to_string().into(),
         })
     }
 
@@ -131,7 +131,7 @@ impl Definition {
 
     /// Returns once its resources can be listed.
     pub async fn served(&self, connection: &Connection) -> Result<()> {
-        answers(connection, &self.resources, StatusCode::OK).await
+        replies(connection, &self.resources, StatusCode::OK).await
     }
 
     /// Returns once it is gone.
@@ -140,17 +140,17 @@ impl Definition {
         let _ = connection
             .call(Method::DELETE, &self.path, "", Bytes::new())
             .await;
-        answers(connection, &self.path, StatusCode::NOT_FOUND).await
+        replies(connection, &self.path, StatusCode::NOT_FOUND).await
     }
 }
 
-fn text<'a>(definition: &'a Value, field: &str) -> Result<&'a str> {
-    let value = definition.pointer(field).and_then(Value::as_str);
+fn text<'a>(crd: &'a Value, field: &str) -> Result<&'a str> {
+    let value = crd.pointer(field).and_then(Value::as_str);
     value.with_context(|| format!("a definition has no {field}"))
 }
 
 /// Returns once a read is answered with this status.
-async fn answers(connection: &Connection, path: &str, wanted: StatusCode) -> Result<()> {
+async fn replies(connection: &Connection, path: &str, wanted: StatusCode) -> Result<()> {
     let ask = async {
         loop {
             let response = connection.send(Method::GET, path, "", Bytes::new()).await?;

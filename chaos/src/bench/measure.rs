@@ -103,9 +103,9 @@ pub async fn timed<T>(
     Ok((value, elapsed, (!pids.is_empty()).then_some(used)))
 }
 
-/// A figure of a reference, unless it is not known.
-fn known(figure: f64) -> Option<f64> {
-    Some(figure).filter(|f| *f > 0.0)
+/// A value of a reference, unless it is not known.
+fn known(value: f64) -> Option<f64> {
+    Some(value).filter(|f| *f > 0.0)
 }
 
 /// Prints all rows with their setting and the name of their references.

@@ -38,7 +38,7 @@ pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
     }
     let rows = [
         creates(setting, "create, 1 client", "y", "free").await?,
-        creates(setting, "the same, 20 policies", "z", "judged").await?,
+        creates(setting, "the same, 20 policies", "z", "checked").await?,
     ];
     remove(connection).await;
     Ok(rows)
@@ -52,7 +52,7 @@ fn spec() -> Value {
     json!({
         "matchConstraints": {
             "resourceRules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
-            "objectSelector": {"matchLabels": {LABEL: "judged"}},
+            "objectSelector": {"matchLabels": {LABEL: "checked"}},
         },
         "validations": [{"expression": "size(object.data) <= 5 && object.metadata.name != 'x'"}],
     })

@@ -18,7 +18,7 @@ const PODS: &str = "/api/v1/namespaces/bench/pods";
 /// Fewer pods a second than this are a failure.
 const SLOWEST: usize = 100;
 /// Every run may take so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(setting: &Setting) -> Result<Row> {
     let (nodes, pods) = (setting.args.nodes, setting.args.pods);
@@ -51,7 +51,7 @@ pub async fn run(setting: &Setting) -> Result<Row> {
         );
         let bound = count_bound(response, pods);
         let both = async { tokio::try_join!(create, bound) };
-        let limit = PATIENCE + Duration::from_secs((pods / SLOWEST) as u64);
+        let limit = BASE_TIMEOUT + Duration::from_secs((pods / SLOWEST) as u64);
         tokio::time::timeout(limit, both)
             .await
             .context("pods were not bound in time")?
@@ -109,7 +109,7 @@ async fn count_bound(
             continue;
         };
         for event in serde_json::Deserializer::from_slice(&buffer[..end]).into_iter() {
-            let Event { object: pod } = event.context("the watch tells of no pod")?;
+            let Event { object: pod } = event.context("the watch event has no pod")?;
             if pod.spec.node_name.is_some() {
                 bound.insert(pod.metadata.name);
             }

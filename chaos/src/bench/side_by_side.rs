@@ -1,4 +1,4 @@
-//! `bench api --start`: builds of Xebec take turns under one load, so that whatever else happens on the machine hits all of them.
+//! `bench api --start`: servers take turns under one load, so that whatever else happens on the machine hits all of them.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -54,7 +54,6 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start {}", start.program.display()))?;
-    args.pid.extend(server.id());
     let ready = until(START_LIMIT, async || {
         let config = Kubeconfig::read(&folder.join("server/admin.kubeconfig"))?;
         Connection::open(&config).await?.get("/readyz").await?;
@@ -63,6 +62,12 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
     let config = ready
         .await
         .with_context(|| format!("see {}", log_path.display()))?;
+    let pid = server.id().context("the server has exited")?;
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    args.pid.push(pid);
+    for child in children.split_whitespace() {
+        args.pid.push(child.parse()?);
+    }
     cpu::at_rest(&args.pid).await?;
     let rows = api::measure(config, args).await;
     stop(server, STOP_LIMIT).await?;

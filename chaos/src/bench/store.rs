@@ -24,7 +24,7 @@ use super::cpu;
 use cases::{CASES, Case, Kind};
 pub use client::{Client, Stream, says_it_leads};
 use load::Pace;
-use report::{Figures, Footprint};
+use report::{Footprint, Summary};
 use server::{Peer, Role};
 pub use server::{Server, Start, free_ports};
 
@@ -186,7 +186,7 @@ async fn rounds(
     servers: &[Server],
     args: &StoreArgs,
     rate: Option<f64>,
-) -> Result<Vec<(String, Figures)>> {
+) -> Result<Vec<(String, Summary)>> {
     let pace = Pace {
         duration: Duration::from_secs_f64(args.seconds),
         rate,
@@ -200,7 +200,7 @@ async fn rounds(
     }
     let names = servers.iter().map(|server| server.name.clone());
     Ok(names
-        .zip(samples.iter().map(|samples| Figures::of(samples)))
+        .zip(samples.iter().map(|samples| Summary::of(samples)))
         .collect())
 }
 

@@ -31,7 +31,7 @@ const NAME: &str = "bench";
 /// Says on an object what it is for.
 pub(super) const LABEL: &str = "bench";
 /// Objects that the webhook is asked about.
-const ASKED: &str = "asked";
+const MATCHED: &str = "asked";
 
 /// Both rows.
 pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
@@ -47,7 +47,7 @@ pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
         .await?;
     let rows = [
         creates(setting, "create, 1 client", "w", "free").await?,
-        creates(setting, "the same, webhook", "x", ASKED).await?,
+        creates(setting, "the same, webhook", "x", MATCHED).await?,
     ];
     remove(connection).await;
     server.abort();
@@ -106,7 +106,7 @@ fn configuration(port: u16, ca_bundle: &str) -> Value {
             "name": "bench.example.com",
             "clientConfig": {"url": format!("https://127.0.0.1:{port}/"), "caBundle": ca_bundle},
             "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
-            "objectSelector": {"matchLabels": {LABEL: ASKED}},
+            "objectSelector": {"matchLabels": {LABEL: MATCHED}},
             "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAMESPACE}},
             "sideEffects": "None", "admissionReviewVersions": ["v1"],
         }],
@@ -142,23 +142,23 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor) {
 
 #[derive(Deserialize)]
 struct Review {
-    request: Asked,
+    request: Counters,
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct Counters {
     uid: String,
 }
 
 async fn allow(request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Review = serde_json::from_slice(&body)?;
-    let answer = json!({
+    let reply = json!({
         "kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1",
         "response": {"uid": review.request.uid, "allowed": true},
     });
-    let answer = Full::new(Bytes::from(answer.to_string()));
+    let reply = Full::new(Bytes::from(reply.to_string()));
     Ok(Response::builder()
         .header("content-type", "application/json")
-        .body(answer)?)
+        .body(reply)?)
 }

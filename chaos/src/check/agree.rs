@@ -58,7 +58,7 @@ mod tests {
             "histories differ",
         );
         let mut lost = member("c", 0, 0);
-        lost.missing = Some("no answer".to_owned());
+        lost.missing = Some("no response".to_owned());
         check(vec![member("a", 1, 5), lost], "c did not come back");
     }
 }

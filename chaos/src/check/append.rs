@@ -118,7 +118,7 @@ fn check_list(key: Key, list: &List, findings: &mut Findings) {
                 )
             });
         }
-        let (_, _, succeeded, _) = operation.answered().expect("only answers are here");
+        let (_, _, succeeded, _) = operation.answered().expect("only answered calls are here");
         let may_be_old =
             matches!(&operation.call, Call::Transaction(t) if t.serializable) && succeeded;
         let len = elements(value).count();

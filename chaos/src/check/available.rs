@@ -27,7 +27,7 @@ fn check(history: &History, limit: Duration) -> Findings {
             let since = Duration::from_nanos(since);
             findings.add(|| {
                 format!(
-                    "client {} had no answer for {waited:.1?} from {since:.1?} on",
+                    "client {} had no response for {waited:.1?} from {since:.1?} on",
                     operation.client
                 )
             });
@@ -46,7 +46,7 @@ mod tests {
     use crate::history::{Call, Operation, Outcome};
 
     #[test]
-    fn refusals_in_a_row_add_up() {
+    fn rejections_in_a_row_add_up() {
         let call = |&(invoke, done, is_answered): &(u64, u64, bool)| Operation {
             client: 0,
             member: 0,
@@ -66,8 +66,11 @@ mod tests {
         };
         for (calls, want) in [
             (&[(0, 4, false), (5, 9, true), (50, 59, true)][..], ""),
-            (&[(0, 4, false), (5, 9, false), (10, 11, true)], "no answer"),
-            (&[(0, 11, true)], "no answer"),
+            (
+                &[(0, 4, false), (5, 9, false), (10, 11, true)],
+                "no response",
+            ),
+            (&[(0, 11, true)], "no response"),
         ] {
             let history = History {
                 operations: calls.iter().map(call).collect(),

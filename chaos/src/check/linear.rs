@@ -1,12 +1,12 @@
 //! Linearizability of registers, pairs and lists: each object is searched by itself.
 //!
-//! Values are unique, so a call without an answer whose value nobody ever saw can be left out: whatever it did, nothing
+//! Values are unique, so a call without a response whose value nobody ever saw can be left out: whatever it did, nothing
 //! tells it from never having happened. One whose value was seen has happened, before whoever saw it was answered.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::Findings;
-use super::search::{Answer, Step, search};
+use super::search::{Linearizability, Step, search};
 use crate::history::{Call, History, Key, Nanos, Operation, Space, Transaction, Value};
 
 /// States that the search of one object may keep in memory, about 50 bytes each.
@@ -33,11 +33,11 @@ pub fn check(history: &History) -> Findings {
         findings.looked_at += operations.len();
         let (steps, sources) = steps(&operations);
         match search(&steps, MAX_STATES) {
-            Answer::Linearizable => {}
-            Answer::Undecided => findings.undecided += 1,
-            Answer::Violation(step) => findings.add(|| {
+            Linearizability::Linearizable => {}
+            Linearizability::Undecided => findings.undecided += 1,
+            Linearizability::Violation(step) => findings.add(|| {
                 let at = sources.get(step).map(|source| operations[*source]);
-                format!("no order of the calls at {object:?} explains their answers, at the latest at {at:?}")
+                format!("no order of the calls at {object:?} explains their responses, at the latest at {at:?}")
             }),
         }
     }
@@ -114,10 +114,10 @@ fn step(operation: &Operation, values: &mut Values) -> Option<Step> {
     let Call::Transaction(transaction) = &operation.call else {
         return None;
     };
-    let answer = operation.answered();
-    let succeeded = answer.is_some_and(|(_, _, succeeded, _)| succeeded);
+    let reply = operation.answered();
+    let succeeded = reply.is_some_and(|(_, _, succeeded, _)| succeeded);
     let mut reads = Vec::new();
-    if let Some((.., seen)) = answer {
+    if let Some((.., seen)) = reply {
         for (key, seen) in transaction.reads.iter().zip(seen) {
             let value = seen.as_ref().map(|seen| &seen.value);
             reads.push((usize::from(key.slot), values.number(value)));
@@ -134,7 +134,7 @@ fn step(operation: &Operation, values: &mut Values) -> Option<Step> {
         .map(|(key, value)| (usize::from(key.slot), values.number(value.as_ref())));
     Some(Step {
         invoke: operation.invoke,
-        done: answer.map(|_| operation.done),
+        done: reply.map(|_| operation.done),
         conditions,
         writes: writes.collect(),
         reads,
@@ -150,7 +150,7 @@ mod tests {
     const BAD: &str = "no order of the calls";
 
     #[test]
-    fn answers_must_have_an_order() {
+    fn responses_must_have_an_order() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2);
         check(&start().read("a", Some("1"), 2), "");
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_without_an_answer_may_have_happened() {
+    fn a_deletion_without_a_response_may_have_happened() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::new().read("a", None, 1).put("a", "1", 2);

@@ -1,4 +1,4 @@
-//! Answers against the store's own history: every acknowledged write is in it, at its revision, and once; nothing is in
+//! Returns against the store's own history: every acknowledged write is in it, at its revision, and once; nothing is in
 //! it that nobody asked for; every read shows the state at the revision that it names.
 
 use std::collections::{HashMap, HashSet};

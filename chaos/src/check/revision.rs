@@ -1,4 +1,4 @@
-//! Revisions and time: an answer that may not be old is at least as new as every answer that came before its call began.
+//! Revisions and time: a response that may not be old is at least as new as every response that came before its call began.
 
 use super::Findings;
 use crate::history::{History, Nanos};
@@ -6,25 +6,25 @@ use crate::history::{History, Nanos};
 pub fn check(history: &History) -> Findings {
     let mut findings = Findings::default();
     // When each revision was first answered with, by time; revisions grow along it.
-    let mut answers: Vec<(Nanos, i64)> = Vec::new();
+    let mut replies: Vec<(Nanos, i64)> = Vec::new();
     let mut calls: Vec<(Nanos, usize, i64)> = Vec::new();
     for (number, operation) in history.operations.iter().enumerate() {
         if let Some((transaction, revision, ..)) = operation.answered()
             && revision != 0
         {
-            answers.push((operation.done, revision));
+            replies.push((operation.done, revision));
             if !transaction.serializable {
                 calls.push((operation.invoke, number, revision));
             }
         }
     }
-    answers.sort_unstable();
+    replies.sort_unstable();
     calls.sort_unstable();
     findings.looked_at = calls.len();
     let mut newest = 0;
-    let mut answers = answers.into_iter().peekable();
+    let mut replies = replies.into_iter().peekable();
     for (invoke, number, revision) in calls {
-        while let Some((_, answered)) = answers.next_if(|(done, _)| *done < invoke) {
+        while let Some((_, answered)) = replies.next_if(|(done, _)| *done < invoke) {
             newest = newest.max(answered);
         }
         if revision < newest {

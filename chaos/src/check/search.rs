@@ -19,7 +19,7 @@ pub struct Step {
     pub writes: Vec<(usize, u32)>,
     /// What was seen if it did not write.
     pub reads: Vec<(usize, u32)>,
-    /// Whether the conditions held; of no meaning without an answer.
+    /// Whether the conditions held; of no meaning without a response.
     pub succeeded: bool,
 }
 
@@ -50,9 +50,9 @@ impl Step {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Linearizability {
     Linearizable,
-    /// No order explains the answers; the step at which the best one ended.
+    /// No order explains the responses; the step at which the best one ended.
     Violation(usize),
     /// The limit was reached before an order was found.
     Undecided,
@@ -123,7 +123,7 @@ impl Timeline {
 }
 
 /// Searches, keeping at most `limit` states in memory.
-pub fn search(steps: &[Step], limit: usize) -> Answer {
+pub fn search(steps: &[Step], limit: usize) -> Linearizability {
     let mut timeline = Timeline::of(steps);
     let mut random = Random::new(0);
     // A set of steps is known by the sum of its members' random numbers.
@@ -152,7 +152,7 @@ pub fn search(steps: &[Step], limit: usize) -> Answer {
                 && known.insert((a, b, after))
             {
                 if known.len() > limit {
-                    return Answer::Undecided;
+                    return Linearizability::Undecided;
                 }
                 path.push((at, state));
                 (state, placed) = (after, (a, b));
@@ -168,7 +168,7 @@ pub fn search(steps: &[Step], limit: usize) -> Answer {
             (best, best_at) = (path.len(), step);
         }
         let Some((back, before)) = path.pop() else {
-            return Answer::Violation(best_at);
+            return Linearizability::Violation(best_at);
         };
         let undone = timeline.entries[back].0;
         state = before;
@@ -177,5 +177,5 @@ pub fn search(steps: &[Step], limit: usize) -> Answer {
         timeline.unlift(back);
         at = timeline.next[back];
     }
-    Answer::Linearizable
+    Linearizability::Linearizable
 }

@@ -107,7 +107,7 @@ impl Story {
     pub fn unknown(mut self) -> Self {
         let last = self.history.operations.last_mut().expect("a call");
         last.outcome = Outcome::Unknown {
-            error: "no answer".to_owned(),
+            error: "no response".to_owned(),
         };
         self
     }

@@ -4,6 +4,8 @@
 //! messages. Resumable: a stream that begins at a revision misses none from there on. Reliable: nothing is left out, a
 //! notice of progress included, and who still watches at the end has got everything.
 
+use anyhow::anyhow;
+
 use super::Findings;
 use super::state::States;
 use crate::history::{Event, History, Mark, Response, Session};
@@ -34,9 +36,9 @@ fn check_session(session: &Session, history: &History, states: &States, findings
         None
     };
     let ended = match (missed, session.compacted) {
-        (Some(missed), _) => Err(format!("never got {missed:?}")),
+        (Some(missed), _) => Err(anyhow!("never got {missed:?}")),
         (_, Some(at)) if at <= session.start_revision.max(last) => {
-            Err(format!("ended as compacted to {at}"))
+            Err(anyhow!("ended as compacted to {at}"))
         }
         _ => Ok(()),
     };
@@ -60,33 +62,35 @@ fn message<'a>(
     last: &mut i64,
     states: &States,
     prev_kv: bool,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let header = response.header_revision;
     let Some(first) = response.events.first() else {
         let missed = expected.peek().filter(|event| event.revision <= header);
         return missed.map_or(Ok(()), |missed| {
-            Err(format!("told of progress to {header} without {missed:?}"))
+            Err(anyhow!(
+                "notified of progress to {header} without {missed:?}"
+            ))
         });
     };
     if first.revision == *last {
-        return Err(format!("revision {last} came in two messages"));
+        return Err(anyhow!("revision {last} came in two messages"));
     }
     for mark in &response.events {
         let event = expected.next();
         let event =
-            event.ok_or_else(|| format!("got revision {}, history has no more", mark.revision))?;
+            event.ok_or_else(|| anyhow!("got revision {}, history has no more", mark.revision))?;
         let before = match prev_kv {
             true => states.at(event.key, event.revision - 1),
             false => None,
         };
         let wanted = Mark::of(event, before);
         if wanted != *mark {
-            return Err(wrong(event, mark, wanted, *last));
+            return Err(anyhow!(wrong(event, mark, wanted, *last)));
         }
         *last = mark.revision;
     }
     if header < *last {
-        return Err(format!("revision {last} came under {header}"));
+        return Err(anyhow!("revision {last} came under {header}"));
     }
     Ok(())
 }
@@ -152,7 +156,10 @@ mod tests {
         check(told(&[&[0]], None, 2, false), "");
         check(told(&[&[0]], None, 2, true), "never got");
         check(told(&[&[0]], Some(2), 2, false), "");
-        check(told(&[&[0]], Some(3), 2, false), "told of progress to 3");
+        check(
+            told(&[&[0]], Some(3), 2, false),
+            "notified of progress to 3",
+        );
         check(told(&[&[1, 2], &[3]], None, 2, true), "missed an event");
         check(
             told(&[&[0], &[1], &[2], &[3]], None, 2, true),

@@ -50,23 +50,23 @@ impl Api {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
-        let answer = async {
+        let reply = async {
             let connection = self.connection().await?;
             let body = Bytes::copy_from_slice(body.as_bytes());
             let response = connection.send(method, path, kind, body).await?;
             let status = response.status().as_u16();
             Ok((status, response.into_body().collect().await?.to_bytes()))
         };
-        let answer = timeout(limit, answer)
+        let reply = timeout(limit, reply)
             .await
-            .unwrap_or_else(|_| bail!("no answer in time"));
-        if answer.is_err() {
+            .unwrap_or_else(|_| bail!("no response in time"));
+        if reply.is_err() {
             self.connection = None;
         }
-        answer
+        reply
     }
 
-    /// The body, if the answer says that all is well.
+    /// The body, if the response says that all is well.
     pub async fn ok(
         &mut self,
         method: Method,
@@ -99,7 +99,7 @@ impl Api {
         };
         let opened = timeout(limit, opened)
             .await
-            .unwrap_or_else(|_| bail!("no answer in time"));
+            .unwrap_or_else(|_| bail!("no response in time"));
         if opened.is_err() {
             self.connection = None;
         }

@@ -20,13 +20,13 @@ impl Cluster {
         self.set_master_arguments(0, None);
         self.start_member(0)?;
         let file = self.members[0].data().join("server/admin.kubeconfig");
-        self.await_answer(0, START_LIMIT).await?;
+        self.await_response(0, START_LIMIT).await?;
         ensure!(file.is_file(), "{} is not there", file.display());
         for number in 1..self.members.len() {
             let token = self.token(0, "server").await?;
             self.set_master_arguments(number, Some((0, token)));
             self.start_member(number)?;
-            self.await_answer(number, START_LIMIT).await?;
+            self.await_response(number, START_LIMIT).await?;
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Cluster {
         self.kubeconfig(number).map(Api::new)
     }
 
-    pub(super) async fn master_answers(&mut self, number: usize) -> Result<()> {
+    pub(super) async fn master_responds(&mut self, number: usize) -> Result<()> {
         if self.kubeconfig.is_none() {
             let file = self.members[0].data().join("server/admin.kubeconfig");
             self.kubeconfig = Some(Kubeconfig::read(&file)?);

@@ -16,7 +16,7 @@ use crate::stop::stop;
 pub struct Member {
     /// Its name, new each time that it is added again.
     pub name: String,
-    /// Data, log and what faults leave for it lie here.
+    /// Data, log and what faults leave for it are here.
     pub folder: PathBuf,
     /// What its program is told.
     pub arguments: Vec<String>,

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::{API_PORT, Cluster, START_LIMIT};
 
 impl Cluster {
-    /// Answers the file.
+    /// Returns the file.
     pub async fn save_snapshot(&self, master: usize) -> Result<PathBuf> {
         let file = std::path::absolute(self.folder().join("snapshot"))?;
         let name = file.display().to_string();
@@ -23,12 +23,12 @@ impl Cluster {
         let name = snapshot.display().to_string();
         self.xebec(master, &["cluster", "restore", &name]).await?;
         self.start_member(master)?;
-        self.await_answer(master, START_LIMIT).await?;
+        self.await_response(master, START_LIMIT).await?;
         let join = format!("--join=https://{}:{API_PORT}", self.address(master));
         for other in (0..self.members.len()).filter(|other| *other != master) {
             self.xebec(other, &["cluster", "rejoin", &join]).await?;
             self.start_member(other)?;
-            self.await_answer(other, START_LIMIT).await?;
+            self.await_response(other, START_LIMIT).await?;
         }
         Ok(std::fs::remove_file(snapshot)?)
     }

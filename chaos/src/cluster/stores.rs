@@ -27,7 +27,7 @@ impl Cluster {
             self.start_member(number)?;
         }
         for number in 0..self.members.len() {
-            self.await_answer(number, START_LIMIT).await?;
+            self.await_response(number, START_LIMIT).await?;
         }
         Ok(())
     }
@@ -57,7 +57,7 @@ impl Cluster {
         member.arguments = arguments;
     }
 
-    pub(super) async fn store_answers(&self, number: usize) -> Result<()> {
+    pub(super) async fn store_responds(&self, number: usize) -> Result<()> {
         let read = pb::RangeRequest {
             key: "ready".into(),
             ..Default::default()

@@ -49,7 +49,7 @@ pub async fn measure(args: &FailoverArgs) -> Result<()> {
         let to = shared.now();
         kills.push(Kill { member, from, to });
         cluster.start_member(member)?;
-        cluster.await_answer(member, LIMIT).await?;
+        cluster.await_response(member, LIMIT).await?;
     }
     let history = end::collect(&mut cluster, &shared, clients, watchers).await?;
     cluster.stop().await?;
@@ -59,11 +59,11 @@ pub async fn measure(args: &FailoverArgs) -> Result<()> {
         println!("{number:3}: m{member} killed, writes stood still for {pause:.2?}");
     }
     let writes = summary("writes", &mut pauses, args.write_limit);
-    judge(args, &history).and(writes)
+    verify(args, &history).and(writes)
 }
 
 /// Prints what each checker found; an error, with the history in a file, if what was promised does not hold.
-fn judge(args: &FailoverArgs, history: &History) -> Result<()> {
+fn verify(args: &FailoverArgs, history: &History) -> Result<()> {
     let verdicts = check::all(Level::Store, history);
     let mut holds = true;
     for verdict in &verdicts {

@@ -13,7 +13,7 @@ use super::links::Links;
 use super::{Kind, Step, Strike, Target, on_node, symptoms};
 use crate::cluster::disk::{self, Resource};
 use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
-use crate::observe::{Note, Observed};
+use crate::observe::{FaultRecord, Observed};
 use crate::random::Random;
 use crate::{recovery, volumes};
 
@@ -28,7 +28,7 @@ const STEPS_BETWEEN_RECOVERIES: usize = 4;
 /// Between the changes of a flapping link.
 pub const FLAP_EVERY: Duration = Duration::from_millis(700);
 /// How long a member may take to come back before the run goes on without it.
-const BACK_LIMIT: Duration = Duration::from_secs(60);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a fault needs of the machine.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,7 @@ impl Nemesis {
         let (mut late, mut unchecked) = (Duration::ZERO, 0);
         for step in steps {
             let planned = self.start + step.at + late;
-            // A restore takes back all that is under way, which no node could be blamed for.
+            // A restore undoes all that is under way, which no node could be blamed for.
             let is_restore = step.strikes.iter().any(|one| one.kind == Kind::Restore);
             if unchecked == STEPS_BETWEEN_RECOVERIES || is_restore && unchecked > 0 {
                 unchecked = 0;
@@ -131,7 +131,7 @@ impl Nemesis {
         self.observed
             .borrow_mut()
             .notes
-            .push(Note { from, to, text });
+            .push(FaultRecord { from, to, text });
     }
 
     /// What it did to whom.
@@ -289,12 +289,12 @@ async fn replace(cluster: &mut Cluster, target: usize) -> Result<()> {
         }
     }
     // Until it is back, another loss would be that of the majority.
-    cluster.await_answer(target, BACK_LIMIT).await
+    cluster.await_response(target, RETURN_TIMEOUT).await
 }
 
 async fn rolling_restart(cluster: &mut Cluster) -> Result<()> {
     for number in 0..cluster.members.len() {
-        cluster.restart(number, true, BACK_LIMIT).await?;
+        cluster.restart(number, true, RETURN_TIMEOUT).await?;
     }
     Ok(())
 }

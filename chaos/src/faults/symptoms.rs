@@ -1,6 +1,6 @@
 //! What a machine can see of a fault by itself, and how soon its health says so or the damage is gone.
 //!
-//! Health is asked on the machine itself, so that no fault of the network hides the answer.
+//! Health is asked on the machine itself, so that no fault of the network hides the response.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::check::recovery::HEALTH_LIMIT;
 use crate::cluster::{API_PORT, Cluster};
 use crate::history::{Noticed, Symptom};
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const AGENT_HEALTH: &str = "http://127.0.0.1:10248/healthz";
 
 /// The machines that can see a fault, and what they had before it.
@@ -120,7 +120,7 @@ impl Expected {
             if after > HEALTH_LIMIT {
                 return Ok(Noticed::Not { health });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -26,7 +26,7 @@ pub async fn collect(
         members.push(MemberEnd::of(name, result));
     };
     for number in 0..cluster.members.len() {
-        let back = cluster.await_answer(number, CONVERGE_LIMIT).await;
+        let back = cluster.await_response(number, CONVERGE_LIMIT).await;
         end(cluster.members[number].name.clone(), back);
     }
     kube.shared.stopping.set(true);

@@ -15,14 +15,14 @@ use crate::load::pause;
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const MAKE_EVERY: Duration = Duration::from_secs(5);
 /// So that a long run does not fill the cluster with them.
-const MOST: u64 = 60;
+const MAX_JOBS: u64 = 60;
 const MAX_COMPLETIONS: u64 = 4;
 /// The pods' label with the Job's name.
 pub const LABEL: &str = "batch.kubernetes.io/job-name";
 
 /// Makes one now and then, asking again until it is known to be there.
 pub async fn make(mut masters: Masters) {
-    for number in 0..MOST {
+    for number in 0..MAX_JOBS {
         pause(&mut masters.random, MAKE_EVERY).await;
         let completions = masters.random.between(1, MAX_COMPLETIONS);
         let mut spec = node::pod("", &json!({}))["spec"].take();
@@ -41,7 +41,7 @@ pub async fn make(mut masters: Masters) {
                 return;
             }
             match masters.call(Method::POST, JOBS, &body).await {
-                // It was made by an attempt that got no answer.
+                // It was made by an attempt that got no response.
                 Ok((201 | 409, _)) => break,
                 _ => masters.leave().await,
             }

@@ -55,18 +55,18 @@ impl Masters {
         if self.random.below(MOVE_EVERY) == 0 {
             self.leave().await;
         }
-        let answer = self.api.call(method, path, body, CALL_LIMIT).await;
-        if answer.is_err() {
+        let reply = self.api.call(method, path, body, CALL_LIMIT).await;
+        if reply.is_err() {
             self.leave().await;
         }
-        answer
+        reply
     }
 
     pub async fn watch(&mut self, path: &str) -> Result<Lines> {
         self.api.watch(path, CALL_LIMIT).await
     }
 
-    /// One attempt, recorded. `outcome` reads the answer; what it does not understand is unknown.
+    /// One attempt, recorded. `outcome` reads the response; what it does not understand is unknown.
     pub async fn record(
         &mut self,
         (method, path, body): (Method, &str, &str),
@@ -74,9 +74,9 @@ impl Masters {
         outcome: impl FnOnce(u16, &[u8]) -> Option<Outcome>,
     ) -> Option<Outcome> {
         let (member, invoke) = (self.member, self.kube.shared.now());
-        let answer = self.api.call(method, path, body, CALL_LIMIT).await;
+        let reply = self.api.call(method, path, body, CALL_LIMIT).await;
         let done = self.kube.shared.now();
-        let outcome = match &answer {
+        let outcome = match &reply {
             Ok((status, body)) => outcome(*status, body).unwrap_or_else(|| Outcome::Unknown {
                 error: format!("{status}: {}", String::from_utf8_lossy(body)),
             }),

@@ -13,21 +13,21 @@ use crate::load::pause;
 
 pub const PATH: &str = "/api/v1/namespaces/default/configmaps";
 /// Objects in use at a time, and how often one is called upon before it is left.
-const PLACES: usize = 4;
+const SLOTS: usize = 4;
 const CALLS_PER_OBJECT: u32 = 120;
 const PREFIX: &str = "chaos-";
 
 #[derive(Default)]
 pub struct Objects {
-    calls: [Cell<u32>; PLACES],
+    calls: [Cell<u32>; SLOTS],
 }
 
 pub async fn run(mut masters: Masters, mean: Duration) {
     while !masters.stopping() {
-        let place = masters.random.index(PLACES);
-        let calls = &masters.kube.objects.calls[place];
+        let slot = masters.random.index(SLOTS);
+        let calls = &masters.kube.objects.calls[slot];
         calls.set(calls.get() + 1);
-        let number = place as u32 + PLACES as u32 * (calls.get() / CALLS_PER_OBJECT);
+        let number = slot as u32 + SLOTS as u32 * (calls.get() / CALLS_PER_OBJECT);
         one(&mut masters, Key::new(Space::Register, number, 0)).await;
         pause(&mut masters.random, mean).await;
     }

@@ -26,7 +26,7 @@ const CHANGE_EVERY: Duration = Duration::from_secs(3);
 /// A node that is not heard of for 40 s counts as lost.
 const BEAT_EVERY: Duration = Duration::from_secs(5);
 const MAX_REPLICAS: u64 = 12;
-/// A watch that says nothing for so long is begun anew.
+/// A watch that says nothing for so long is begun again.
 const SILENCE: Duration = Duration::from_secs(4);
 
 pub fn path(resource: &str, name: &str) -> String {
@@ -74,7 +74,7 @@ pub async fn change(mut masters: Masters) {
     }
 }
 
-/// Signs of life of the nodes until told to stop.
+/// Heartbeats of the nodes until told to stop.
 pub async fn beat(mut masters: Masters) {
     while !masters.kube.stopping_pods.get() {
         for name in NODES {
@@ -96,7 +96,7 @@ pub async fn beat(mut masters: Masters) {
 /// Plays the nodes until told to stop.
 pub async fn run_node(mut masters: Masters) {
     while !masters.kube.stopping_pods.get() {
-        // It begins anew with a list, like any kubelet.
+        // It begins again with a list, like any kubelet.
         let _ = serve_pods(&mut masters).await;
         masters.leave().await;
     }

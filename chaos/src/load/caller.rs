@@ -11,7 +11,7 @@ use crate::cluster::connect;
 use crate::history::{Call, Condition, Key, Operation, Outcome, Seen, Transaction, Value};
 use crate::random::Random;
 
-/// A call without an answer is given up after this.
+/// A call without a response is given up after this.
 const CALL_LIMIT: Duration = Duration::from_secs(4);
 /// Before the next member is tried when one cannot be reached.
 const RETRY: Duration = Duration::from_millis(50);
@@ -78,12 +78,12 @@ impl Caller {
         let client = self.client().await?;
         let member = self.member;
         let invoke = self.shared.now();
-        let answer = timeout(CALL_LIMIT, wire::call(&client, &call)).await;
+        let reply = timeout(CALL_LIMIT, wire::call(&client, &call)).await;
         let done = self.shared.now();
-        let outcome = match answer {
+        let outcome = match reply {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => self.unknown(format!("{error:#}")),
-            Err(_) => self.unknown("no answer in time".to_owned()),
+            Err(_) => self.unknown("no response in time".to_owned()),
         };
         self.shared.operations.borrow_mut().push(Operation {
             client: self.number,
@@ -101,7 +101,7 @@ impl Caller {
         Outcome::Unknown { error }
     }
 
-    /// What the transaction saw, and whether it succeeded; none without an answer.
+    /// What the transaction saw, and whether it succeeded; none without a response.
     pub async fn transact(
         &mut self,
         transaction: Transaction,

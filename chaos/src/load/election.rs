@@ -11,7 +11,7 @@ use crate::history::{By, Call, Condition, Key, Space, Transaction, Value};
 const TTL_SECONDS: i64 = 2;
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 const CAMPAIGN_EVERY: Duration = Duration::from_millis(300);
-/// Writes between two signs of life.
+/// Writes between two heartbeats.
 const WRITES_PER_KEEPALIVE: u64 = 3;
 
 pub async fn run(mut caller: Caller) {

@@ -40,7 +40,7 @@ async fn one(caller: &mut Caller, leases: &Cell<u32>) {
         if caller.stopping() {
             return;
         }
-        // Without an answer it may end; that is as good.
+        // Without a response it may end; that is as good.
         if let Some((_, 0)) = caller.lease(Call::KeepAlive { lease }).await {
             return;
         }

@@ -25,20 +25,20 @@ pub struct Objects {
 }
 
 /// The object that is in use at one of the places.
-fn number(places: &[Cell<u32>], place: usize) -> u32 {
-    let calls = places[place].get();
-    places[place].set(calls + 1);
-    let (place, places) = (place as u32, places.len() as u32);
-    place + places * (calls / CALLS_PER_OBJECT)
+fn number(slots: &[Cell<u32>], slot: usize) -> u32 {
+    let calls = slots[slot].get();
+    slots[slot].set(calls + 1);
+    let (slot, slots) = (slot as u32, slots.len() as u32);
+    slot + slots * (calls / CALLS_PER_OBJECT)
 }
 
 pub async fn run(mut caller: Caller, objects: Rc<Objects>, mean: Duration) {
     while !caller.stopping() {
-        let (kind, place) = (caller.random.below(100), caller.random.next() as usize);
+        let (kind, slot) = (caller.random.below(100), caller.random.next() as usize);
         match kind {
-            0..55 => register(&mut caller, number(&objects.registers, place % REGISTERS)).await,
-            55..75 => list(&mut caller, number(&objects.lists, place % LISTS)).await,
-            _ => pair(&mut caller, number(&objects.pairs, place % PAIRS)).await,
+            0..55 => register(&mut caller, number(&objects.registers, slot % REGISTERS)).await,
+            55..75 => list(&mut caller, number(&objects.lists, slot % LISTS)).await,
+            _ => pair(&mut caller, number(&objects.pairs, slot % PAIRS)).await,
         }
         pause(&mut caller.random, mean).await;
     }

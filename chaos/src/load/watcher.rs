@@ -20,7 +20,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Messages after which a watcher leaves for no reason, in the mean.
 const LEAVE_EVERY: u64 = 2000;
 /// How far back it then begins, at most, in revisions.
-const BACK: u64 = 500;
+const MAX_REWIND: u64 = 500;
 /// How long a watch may take to begin.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 
@@ -58,7 +58,7 @@ pub async fn run(shared: Rc<Shared>, number: u32, mut random: Random) {
             return;
         }
         if followed.is_ok() && random.percent(50) {
-            let back = i64::try_from(random.below(BACK)).expect("small");
+            let back = i64::try_from(random.below(MAX_REWIND)).expect("small");
             next = (next - back).max(1);
         }
         member = (member + 1) % shared.urls.len();
@@ -123,8 +123,8 @@ async fn end(shared: &Shared, session: &mut Session, last: i64) -> Result<()> {
         key: PREFIX.into(),
         ..Default::default()
     };
-    let answer: pb::RangeResponse = crate::cluster::ask(url, "KV/Range", &read).await?;
-    session.to_the_end = answer.header.is_some_and(|header| header.revision >= last);
+    let reply: pb::RangeResponse = crate::cluster::ask(url, "KV/Range", &read).await?;
+    session.to_the_end = reply.header.is_some_and(|header| header.revision >= last);
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use xebec_proto::mvccpb;
 use crate::bench::store::Client;
 use crate::history::{By, Call, Condition, Event, Key, Outcome, Seen, Transaction, Value};
 
-/// Calls, and tells the answer in the history's terms.
+/// Calls, and tells the response in the history's terms.
 pub async fn call(client: &Client, call: &Call) -> Result<Outcome> {
     match call {
         Call::Transaction(transaction) => transact(client, transaction).await,
@@ -16,20 +16,20 @@ pub async fn call(client: &Client, call: &Call) -> Result<Outcome> {
                 ttl: *ttl_seconds,
                 id: 0,
             };
-            let answer: pb::LeaseGrantResponse = client.unary("Lease/LeaseGrant", &request).await?;
+            let reply: pb::LeaseGrantResponse = client.unary("Lease/LeaseGrant", &request).await?;
             Ok(Outcome::Lease {
-                lease: answer.id,
-                ttl_seconds: answer.ttl,
+                lease: reply.id,
+                ttl_seconds: reply.ttl,
             })
         }
         Call::KeepAlive { lease } => {
             let request = pb::LeaseKeepAliveRequest { id: *lease };
             let mut stream = client.stream("Lease/LeaseKeepAlive", &request).await?;
-            let answer: Option<pb::LeaseKeepAliveResponse> = stream.next().await?;
-            let answer = answer.context("no answer")?;
+            let reply: Option<pb::LeaseKeepAliveResponse> = stream.next().await?;
+            let reply = reply.context("no response")?;
             Ok(Outcome::Lease {
-                lease: answer.id,
-                ttl_seconds: answer.ttl,
+                lease: reply.id,
+                ttl_seconds: reply.ttl,
             })
         }
         Call::Revoke { lease } => {
@@ -54,13 +54,13 @@ async fn transact(client: &Client, transaction: &Transaction) -> Result<Outcome>
     } = transaction;
     match (&conditions[..], &writes[..], &reads[..]) {
         ([], [(key, Some(value))], []) => {
-            let answer = client.put(&put(*key, value, transaction.lease)).await?;
-            done(answer.header, true, Vec::new())
+            let reply = client.put(&put(*key, value, transaction.lease)).await?;
+            done(reply.header, true, Vec::new())
         }
         ([], [], [key]) => {
-            let answer = client.range(&range(*key, transaction.serializable)).await?;
-            let seen = answer.kvs.first().map(seen);
-            done(answer.header, true, vec![seen])
+            let reply = client.range(&range(*key, transaction.serializable)).await?;
+            let seen = reply.kvs.first().map(seen);
+            done(reply.header, true, vec![seen])
         }
         _ => {
             let request = pb::TxnRequest {
@@ -72,8 +72,8 @@ async fn transact(client: &Client, transaction: &Transaction) -> Result<Outcome>
                 },
                 failure: range_ops(transaction),
             };
-            let answer = client.txn(&request).await?;
-            let ranges = answer
+            let reply = client.txn(&request).await?;
+            let ranges = reply
                 .responses
                 .iter()
                 .filter_map(|response| match &response.response {
@@ -82,7 +82,7 @@ async fn transact(client: &Client, transaction: &Transaction) -> Result<Outcome>
                     }
                     _ => None,
                 });
-            done(answer.header, answer.succeeded, ranges.collect())
+            done(reply.header, reply.succeeded, ranges.collect())
         }
     }
 }
@@ -93,7 +93,7 @@ fn done(
     seen: Vec<Option<Seen>>,
 ) -> Result<Outcome> {
     Ok(Outcome::Done {
-        revision: header.context("an answer without a header")?.revision,
+        revision: header.context("a response without a header")?.revision,
         succeeded,
         seen,
     })

@@ -43,7 +43,7 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     println!(
         "recorded: {} changes and syncs of files, {} writes acknowledged",
         records.len(),
-        clients.answers()
+        clients.replies()
     );
     let mut random = Random::new(args.seed);
     let points = choose(&records, 0, args.points, &mut random);

@@ -37,7 +37,7 @@ pub struct Clients {
     trace: PathBuf,
     attempts: RefCell<BTreeMap<String, Vec<Attempt>>>,
     random: RefCell<Random>,
-    answers: Cell<usize>,
+    replies: Cell<usize>,
     /// Of values.
     bytes: watch::Sender<u64>,
     tasks: RefCell<JoinSet<()>>,
@@ -50,15 +50,15 @@ impl Clients {
             trace,
             attempts: RefCell::default(),
             random: RefCell::new(Random::new(seed)),
-            answers: Cell::new(0),
+            replies: Cell::new(0),
             bytes: watch::Sender::new(0),
             tasks: RefCell::default(),
         }
     }
 
     /// Writes that were acknowledged.
-    pub fn answers(&self) -> usize {
-        self.answers.get()
+    pub fn replies(&self) -> usize {
+        self.replies.get()
     }
 
     /// Reads everything: whatever was read once must stay, acknowledged or not.
@@ -127,13 +127,13 @@ impl Clients {
                         key: key.clone().into(),
                         ..Default::default()
                     };
-                    let answer: pb::DeleteRangeResponse =
+                    let reply: pb::DeleteRangeResponse =
                         client.unary("KV/DeleteRange", &request).await?;
-                    answer.header
+                    reply.header
                 }
             };
             self.acknowledge(&key)?;
-            if self.answers.get().is_multiple_of(COMPACT_EVERY) {
+            if self.replies.get().is_multiple_of(COMPACT_EVERY) {
                 let request = pb::CompactionRequest {
                     revision: revision.map_or(0, |header| header.revision),
                     ..Default::default()
@@ -189,7 +189,7 @@ impl Clients {
             let bytes = attempt.value.as_ref().map_or(0, Bytes::len) as u64;
             self.bytes.send_modify(|sum| *sum += bytes);
         }
-        self.answers.set(self.answers.get() + 1);
+        self.replies.set(self.replies.get() + 1);
         Ok(())
     }
 
@@ -216,8 +216,8 @@ async fn everything(url: &str) -> Result<BTreeMap<Bytes, Bytes>> {
         range_end: Bytes::from_static(b"\0"),
         ..Default::default()
     };
-    let answer = Client::connect(url).await?.range(&all).await?;
-    let found = answer.kvs.into_iter().map(|kv| (kv.key, kv.value));
+    let reply = Client::connect(url).await?.range(&all).await?;
+    let found = reply.kvs.into_iter().map(|kv| (kv.key, kv.value));
     Ok(found.collect())
 }
 

@@ -75,7 +75,7 @@ impl Disk {
         self.taken += 1;
         match record {
             Record::Root { folder } => {
-                // Another process: it counts its syncs anew, and has all that the one before had not synced.
+                // Another process: it counts its syncs again, and has all that the one before had not synced.
                 self.syncs.clear();
                 if self.nodes.is_empty() {
                     self.root = self.add(*folder, Node::Folder(Pending::empty()));

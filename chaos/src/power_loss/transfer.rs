@@ -29,12 +29,12 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     clients.clone().write(bytes).await?;
     cluster.members[LOSER].environment = trace.environment();
     cluster.replace(LOSER).await?;
-    cluster.await_answer(LOSER, START_LIMIT).await?;
+    cluster.await_response(LOSER, START_LIMIT).await?;
     trace.kill(&mut cluster.members[LOSER]).await?;
     // Too much for the others' logs.
     clients.clone().write(2 * bytes).await?;
     cluster.start_member(LOSER)?;
-    cluster.await_answer(LOSER, START_LIMIT).await?;
+    cluster.await_response(LOSER, START_LIMIT).await?;
     trace.kill(&mut cluster.members[LOSER]).await?;
     clients.stop().await;
     let records = trace.read()?;
@@ -82,7 +82,7 @@ impl Store {
             self.cluster.start_member(other)?;
         }
         for other in OTHERS {
-            self.cluster.await_answer(other, START_LIMIT).await?;
+            self.cluster.await_response(other, START_LIMIT).await?;
         }
         self.cluster.start_member(LOSER)?;
         let urls = self.cluster.urls();

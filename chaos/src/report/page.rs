@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{Figures, timeline};
+use super::{Statistics, timeline};
 use crate::run::Run;
 
 const STYLE: &str = "
@@ -11,9 +11,9 @@ const STYLE: &str = "
 body{font:16px/1.45 system-ui,sans-serif;color:var(--ink);background:var(--paper);margin:0 auto;padding:1rem;max-width:70rem}
 h1{font-size:1.4rem;margin:.2rem 0}h2{font-size:1.1rem;margin:1.6rem 0 .4rem}
 .good{color:var(--good)}.bad{color:var(--bad)}.soft{color:var(--soft)}
-.figures{display:grid;grid-template-columns:repeat(auto-fit,minmax(9rem,1fr));gap:.6rem}
-.figures div{border:1px solid var(--line);border-radius:.5rem;padding:.5rem .7rem}
-.figures b{display:block;font-size:1.25rem}
+.summary{display:grid;grid-template-columns:repeat(auto-fit,minmax(9rem,1fr));gap:.6rem}
+.summary div{border:1px solid var(--line);border-radius:.5rem;padding:.5rem .7rem}
+.summary b{display:block;font-size:1.25rem}
 .wide{overflow-x:auto;border:1px solid var(--line);border-radius:.5rem}
 svg{display:block}svg text{fill:var(--soft);font:11px system-ui,sans-serif}
 table{border-collapse:collapse;width:100%}td,th{text-align:left;vertical-align:top;padding:.3rem .5rem;border-top:1px solid var(--line)}
@@ -22,7 +22,7 @@ code,pre{font:13px/1.4 ui-monospace,monospace;overflow-wrap:anywhere;white-space
 
 /// `command` runs the same schedule again.
 pub fn page(run: &Run, command: &str) -> String {
-    let figures = Figures::of(run);
+    let statistics = Statistics::of(run);
     let (class, verdict) = match run.holds() {
         true => ("good", "Everything holds"),
         false => ("bad", "What was promised does not hold"),
@@ -36,9 +36,9 @@ pub fn page(run: &Run, command: &str) -> String {
         members = run.members,
         length = run.length.as_secs_f64(),
     );
-    numbers(&mut out, &figures);
+    numbers(&mut out, &statistics);
     out += "<h2>Timeline</h2><div class=wide>";
-    timeline::draw(&mut out, run, &figures);
+    timeline::draw(&mut out, run, &statistics);
     out += "</div>";
     verdicts(&mut out, run);
     faults(&mut out, run);
@@ -50,22 +50,22 @@ pub fn page(run: &Run, command: &str) -> String {
     out
 }
 
-fn numbers(out: &mut String, figures: &Figures) {
-    let pause = figures.longest_pause.as_secs_f64();
+fn numbers(out: &mut String, statistics: &Statistics) {
+    let pause = statistics.longest_pause.as_secs_f64();
     let shown = [
         ("longest pause of writes", format!("{pause:.1} s")),
         (
             "it began at",
-            format!("{:.1} s", figures.pause_from.as_secs_f64()),
+            format!("{:.1} s", statistics.pause_from.as_secs_f64()),
         ),
-        ("calls", figures.calls.to_string()),
-        ("acknowledged writes", figures.writes.to_string()),
-        ("without an answer", figures.unknown.to_string()),
-        ("median latency", format!("{:.1} ms", figures.median_ms)),
-        ("99th percentile", format!("{:.1} ms", figures.p99_ms)),
-        ("elections", figures.elections.to_string()),
+        ("calls", statistics.calls.to_string()),
+        ("acknowledged writes", statistics.writes.to_string()),
+        ("without a response", statistics.unknown.to_string()),
+        ("median latency", format!("{:.1} ms", statistics.median_ms)),
+        ("99th percentile", format!("{:.1} ms", statistics.p99_ms)),
+        ("elections", statistics.elections.to_string()),
     ];
-    *out += "<div class=figures>";
+    *out += "<div class=summary>";
     for (name, value) in shown {
         let _ = write!(
             out,

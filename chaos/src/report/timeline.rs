@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::page::escape;
-use super::{Figures, MS};
+use super::{MS, Statistics};
 use crate::run::Run;
 
 const LEFT: f64 = 44.0;
@@ -70,7 +70,7 @@ impl Drawing<'_> {
     }
 }
 
-pub fn draw(out: &mut String, run: &Run, figures: &Figures) {
+pub fn draw(out: &mut String, run: &Run, statistics: &Statistics) {
     let seconds = run.length.as_secs_f64().max(1.0);
     let width = (seconds * PER_SECOND).clamp(MIN_WIDTH, MAX_WIDTH);
     let height = 2.0 * (CHART + GAP) + 3.0 * (STRIP + GAP) + GAP;
@@ -90,11 +90,11 @@ pub fn draw(out: &mut String, run: &Run, figures: &Figures) {
         .map(|second| second.answered as f64)
         .collect();
     let tails: Vec<f64> = by_second.iter().map(tail).collect();
-    let from = figures.pause_from.as_secs_f64();
-    let to = from + figures.longest_pause.as_secs_f64();
+    let from = statistics.pause_from.as_secs_f64();
+    let to = from + statistics.longest_pause.as_secs_f64();
     let title = format!("no write was acknowledged for {:.1} s", to - from);
     drawing.bar(from, to, GAP, CHART, "#cc333355", &title);
-    drawing.chart("answers per second", &rates, "#0072b2", "/s");
+    drawing.chart("responses per second", &rates, "#0072b2", "/s");
     drawing.chart("99th percentile of latency", &tails, "#e69f00", "ms");
     leaders(&mut drawing, run);
     faults(&mut drawing, run);

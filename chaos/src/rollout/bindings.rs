@@ -14,7 +14,7 @@ use crate::failover::PODS;
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(100);
-/// A watch that says nothing for so long is begun anew: its master may be gone without a word.
+/// A watch that says nothing for so long is begun again: its master may be gone without a word.
 const SILENCE: Duration = Duration::from_secs(4);
 
 /// Names of nodes by the pod's uid.

@@ -19,8 +19,8 @@ const LIMIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(20);
 /// Until the Service answers for the first time.
 const FIRST_LIMIT: Duration = Duration::from_secs(60);
-/// Lost requests that are told of one by one.
-const TOLD: usize = 5;
+/// Lost requests that are reported one by one.
+const MAX_REPORTED: usize = 5;
 
 /// What became of the requests since the last look.
 #[derive(Default)]
@@ -54,7 +54,7 @@ impl Clients {
             clients.threads.push(std::thread::spawn(move || {
                 enter(&namespace)?;
                 for address in &addresses {
-                    await_answer(*address)?;
+                    await_response(*address)?;
                 }
                 ready.send(()).context("somebody waits for all")?;
                 drop(ready);
@@ -100,7 +100,7 @@ fn enter(namespace: &Path) -> Result<()> {
     Ok(setns(file, CloneFlags::CLONE_NEWNET)?)
 }
 
-fn await_answer(address: SocketAddr) -> Result<()> {
+fn await_response(address: SocketAddr) -> Result<()> {
     let deadline = Instant::now() + FIRST_LIMIT;
     while let Err(error) = request(address) {
         ensure!(Instant::now() < deadline, "{address}: {error:#}");
@@ -111,13 +111,13 @@ fn await_answer(address: SocketAddr) -> Result<()> {
 
 fn record(tally: &Mutex<Tally>, address: SocketAddr) {
     let asked = Instant::now();
-    let answer = request(address);
+    let reply = request(address);
     let mut tally = tally.lock();
     tally.requests += 1;
     tally.slowest = tally.slowest.max(asked.elapsed());
-    if let Err(error) = answer {
+    if let Err(error) = reply {
         tally.lost += 1;
-        if tally.told.len() < TOLD {
+        if tally.told.len() < MAX_REPORTED {
             tally.told.push((asked, address, format!("{error:#}")));
         }
     }
@@ -128,11 +128,11 @@ fn request(address: SocketAddr) -> Result<()> {
     stream.set_read_timeout(Some(LIMIT))?;
     let sent = stream.write_all(b"GET / HTTP/1.0\r\n\r\n");
     sent.context("sending")?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).context("reading")?;
-    let said = String::from_utf8_lossy(&answer);
+    let mut reply = Vec::new();
+    stream.read_to_end(&mut reply).context("reading")?;
+    let said = String::from_utf8_lossy(&reply);
     let first = said.lines().next().unwrap_or_default();
-    ensure!(first.contains(" 200 "), "the answer is {first:?}");
+    ensure!(first.contains(" 200 "), "the response is {first:?}");
     Ok(())
 }
 
@@ -145,11 +145,11 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let server = std::thread::spawn(move || -> Result<()> {
-            for answer in ["HTTP/1.0 200 OK\r\n\r\n", "HTTP/1.0 503 No\r\n\r\n", ""] {
+            for reply in ["HTTP/1.0 200 OK\r\n\r\n", "HTTP/1.0 503 No\r\n\r\n", ""] {
                 let (mut stream, _) = listener.accept()?;
                 let mut asked = [0; 18];
                 stream.read_exact(&mut asked)?;
-                stream.write_all(answer.as_bytes())?;
+                stream.write_all(reply.as_bytes())?;
             }
             Ok(())
         });

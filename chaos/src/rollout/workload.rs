@@ -18,7 +18,7 @@ const IMAGE: &str = "xebec-example:1";
 pub const CLUSTER_IP: &str = "10.43.0.80";
 pub const NODE_PORT: u16 = 30080;
 const CALL_LIMIT: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Every container leaves a line in a file of `starts` that is named by its pod's uid: the node it runs on.
 pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()> {
@@ -147,7 +147,7 @@ async fn eventually<T>(
             Err(error) if Instant::now() > deadline => {
                 return Err(error.context(format!("not within {limit:?}")));
             }
-            Err(_) => sleep(LOOK_EVERY).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -17,10 +17,10 @@ use crate::history::{Event, History, MemberEnd, PREFIX, Space};
 use crate::load::{Shared, watcher};
 
 /// A cluster without faults is whole again within this.
-const BACK_LIMIT: Duration = Duration::from_secs(60);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Leases have all ended after this: the longest, once more in full by a new leader, and some.
 const LEASE_LIMIT: Duration = Duration::from_secs(25);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WATCH_LIMIT: Duration = Duration::from_secs(60);
 /// One member tells the whole history within this.
 const HISTORY_LIMIT: Duration = Duration::from_secs(120);
@@ -35,7 +35,7 @@ pub async fn collect(
 ) -> Result<History> {
     let mut members = Vec::new();
     for number in 0..cluster.members.len() {
-        let back = cluster.await_answer(number, BACK_LIMIT).await;
+        let back = cluster.await_response(number, RETURN_TIMEOUT).await;
         members.push(MemberEnd {
             name: cluster.members[number].name.clone(),
             missing: back.err().map(|error| format!("{error:#}")),
@@ -132,7 +132,7 @@ async fn await_leases(url: &str) -> Result<()> {
         if left == 0 {
             return Ok(());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

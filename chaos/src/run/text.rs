@@ -1,7 +1,7 @@
 //! A run in a few lines of text.
 
 use super::Run;
-use crate::report::Figures;
+use crate::report::Statistics;
 
 pub fn print(run: &Run) {
     if !run.history.operations.is_empty() {
@@ -24,16 +24,16 @@ pub fn print(run: &Run) {
 }
 
 fn calls(run: &Run) {
-    let figures = Figures::of(run);
+    let statistics = Statistics::of(run);
     println!(
-        "{} calls in {:.0} s, {} without an answer; {} writes; median {:.1} ms, 99th {:.1} ms; {} elections; longest pause of writes {:.1} s",
-        figures.calls,
+        "{} calls in {:.0} s, {} without a response; {} writes; median {:.1} ms, 99th {:.1} ms; {} elections; longest pause of writes {:.1} s",
+        statistics.calls,
         run.length.as_secs_f64(),
-        figures.unknown,
-        figures.writes,
-        figures.median_ms,
-        figures.p99_ms,
-        figures.elections,
-        figures.longest_pause.as_secs_f64(),
+        statistics.unknown,
+        statistics.writes,
+        statistics.median_ms,
+        statistics.p99_ms,
+        statistics.elections,
+        statistics.longest_pause.as_secs_f64(),
     );
 }

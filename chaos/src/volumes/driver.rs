@@ -19,7 +19,7 @@ use crate::wait::until;
 const NAME: &str = "disks.example";
 pub const CLASS: &str = "disks";
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Its processes. They end when it is dropped.
 pub struct Driver {
@@ -37,11 +37,11 @@ async fn keep(mut command: Command, socket: PathBuf) {
     let serves = || UnixStream::connect(&socket).is_ok();
     loop {
         let mut process = command.kill_on_drop(true).spawn();
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         while let Ok(Ok(None)) = process.as_mut().map(Child::try_wait)
             && serves()
         {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -21,7 +21,7 @@ const CONVERGE_LIMIT: Duration = Duration::from_secs(120);
 pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<History> {
     let mut members = Vec::new();
     for number in 0..cluster.members.len() {
-        let back = cluster.await_answer(number, CONVERGE_LIMIT).await;
+        let back = cluster.await_response(number, CONVERGE_LIMIT).await;
         members.push(MemberEnd::of(&cluster.members[number].name, back));
     }
     members.push(MemberEnd::of("every node", cluster.await_nodes().await));

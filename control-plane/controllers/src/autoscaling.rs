@@ -3,6 +3,8 @@
 //! Each autoscaler is looked at once in a period. Its metrics say how many replicas they ask for (`evaluate`, `calculate`); its past
 //! and its limits say how much of that may be done now (`history`); the target is told by its `scale` subresource (`target`). Nothing
 //! is written but that number and the autoscaler's status.
+//!
+//! Upstream: `pkg/controller/podautoscaler`.
 
 mod calculate;
 mod evaluate;
@@ -29,7 +31,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::options::AutoscalingOptions;
 use crate::support::Meta;
-use calculate::{Situation, Tolerances};
+use calculate::{ReplicaCalculator, Tolerances};
 use evaluate::{Evaluation, Failure, Proposal};
 use history::{Bounds, History};
 use sources::Sources;
@@ -38,12 +40,12 @@ use target::{Kinds, Target};
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let scalers = context.informer::<HorizontalPodAutoscaler>();
-    let rounds = Arc::new(Rounds {
+    let resyncs = Arc::new(ResyncTimers {
         queue: queue.clone(),
         period: context.options.autoscaling.sync_period,
         waiting: Mutex::default(),
     });
-    let later = rounds.clone();
+    let later = resyncs.clone();
     scalers.on_change(move |change| match change {
         Change::Applied { new, .. } => later.next(ObjectKey::of(new.as_ref())),
         // What is remembered of it goes at once.
@@ -51,7 +53,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     Arc::new(Autoscaling {
         context: context.clone(),
-        rounds,
+        resyncs,
         scalers,
         pods: context.informer(),
         kinds: Kinds::default(),
@@ -61,13 +63,13 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 /// When each autoscaler is looked at again: a period from now, however many reasons there are.
-struct Rounds {
+struct ResyncTimers {
     queue: Queue,
     period: Duration,
     waiting: Mutex<HashSet<ObjectKey>>,
 }
 
-impl Rounds {
+impl ResyncTimers {
     fn next(&self, key: ObjectKey) {
         if self.waiting.lock().insert(key.clone()) {
             self.queue.add_after(key, self.period);
@@ -81,7 +83,7 @@ impl Rounds {
 
 struct Autoscaling {
     context: Context,
-    rounds: Arc<Rounds>,
+    resyncs: Arc<ResyncTimers>,
     scalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     kinds: Kinds,
@@ -93,7 +95,7 @@ struct Autoscaling {
 #[async_trait]
 impl Controller for Autoscaling {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        self.rounds.begin(key);
+        self.resyncs.begin(key);
         let Some(scaler) = self.scalers.get(key) else {
             self.past.lock().remove(key);
             self.selectors.lock().remove(key);
@@ -101,11 +103,11 @@ impl Controller for Autoscaling {
         };
         let mut report = Report::new(scaler.clone(), self.context.now());
         if let Err(why) = self.scale(key, &scaler, &mut report).await {
-            tracing::debug!(autoscaler = %key, why, "not scaled");
+            tracing::debug!(autoscaler = %key, why, "failed to scale");
         }
         self.write(&scaler, report).await;
         // Whatever came of it: the next look is at the next round, and no sooner.
-        self.rounds.next(key.clone());
+        self.resyncs.next(key.clone());
         Ok(())
     }
 }
@@ -273,8 +275,8 @@ impl Autoscaling {
         report: &mut Report,
     ) -> Result<(i32, String, Vec<MetricStatus>), String> {
         let current = target.wanted();
-        let pods = self.pods_of(key, target.selector()).map_err(|refusal| {
-            let (event, condition, why, message) = refusal;
+        let pods = self.pods_of(key, target.selector()).map_err(|failure| {
+            let (event, condition, why, message) = failure;
             self.event(scaler, event, &why);
             report.set(ACTIVE, false, condition, message);
             report.replicas(current, None, None);
@@ -287,7 +289,7 @@ impl Autoscaling {
                 namespace: &key.namespace,
             },
             kinds: &self.kinds,
-            situation: Situation {
+            calculator: ReplicaCalculator {
                 pods: &pods,
                 replicas: current,
                 tolerances: tolerances(options.tolerance, spec),
@@ -298,14 +300,14 @@ impl Autoscaling {
             selector: target.selector(),
             running: target.running(),
         };
-        let mut judged = Vec::new();
+        let mut evaluated = Vec::new();
         for metric in spec.metrics.iter().flatten() {
-            judged.push(evaluation.of(metric).await);
+            evaluated.push(evaluation.of(metric).await);
         }
-        for failure in judged.iter().filter_map(|one| one.as_ref().err()) {
+        for failure in evaluated.iter().filter_map(|one| one.as_ref().err()) {
             self.event(scaler, failure.reason, &failure.why);
         }
-        let (found, metrics) = most(judged, current);
+        let (found, metrics) = most(evaluated, current);
         match found {
             Ok((replicas, metric)) => {
                 let message = format!(
@@ -328,7 +330,7 @@ impl Autoscaling {
     }
 
     /// The pods that are scaled, unless another autoscaler scales them too: then event, condition, why, and the condition's message.
-    fn pods_of(&self, key: &ObjectKey, selector: &str) -> Result<Vec<Arc<Pod>>, Refusal> {
+    fn pods_of(&self, key: &ObjectKey, selector: &str) -> Result<Vec<Arc<Pod>>, SelectorFailure> {
         if selector.is_empty() {
             let message = "the HPA target's scale is missing a selector";
             let why = "selector is required".to_owned();
@@ -366,19 +368,19 @@ impl Autoscaling {
     }
 }
 
-type Refusal = (&'static str, &'static str, String, String);
+type SelectorFailure = (&'static str, &'static str, String, String);
 
 /// Of all metrics the one that asks for most counts. Where one is not known, replicas may go up but not down.
 fn most(
-    judged: Vec<Result<Proposal, Failure>>,
+    evaluated: Vec<Result<Proposal, Failure>>,
     current: i32,
 ) -> (Result<(i32, String), Failure>, Vec<MetricStatus>) {
-    let all = judged.len();
+    let all = evaluated.len();
     let mut found: Option<(i32, String)> = None;
     let mut first_failure = None;
     let mut failures = 0;
     let mut metrics = Vec::with_capacity(all);
-    for one in judged {
+    for one in evaluated {
         match one {
             Ok(proposal) => {
                 if found

@@ -1,5 +1,7 @@
 //! Bootstrap tokens, by which new nodes join: `signer` lets whoever has a token trust `cluster-info`, `cleaner` deletes
 //! tokens that have expired. Here: what both read from a token's Secret.
+//!
+//! Upstream: `pkg/controller/bootstrap`.
 
 mod cleaner;
 mod signer;

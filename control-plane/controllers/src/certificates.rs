@@ -1,9 +1,11 @@
 //! CertificateSigningRequests: approves what nodes ask for themselves, signs what was approved, and clears away the rest.
 //!
 //! Three controllers over one kind; `request` reads what is asked for, `signing` makes the certificate.
+//!
+//! Upstream: `pkg/controller/certificates`.
 
 mod approval;
-mod cleaning;
+mod cleaner;
 mod node_names;
 mod request;
 mod signing;
@@ -13,7 +15,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 pub(crate) use approval::{
     start_client as start_client_approval, start_serving as start_serving_approval,
 };
-pub(crate) use cleaning::start as start_cleaning;
+pub(crate) use cleaner::start as start_cleaning;
 pub(crate) use signing::start as start_signing;
 
 const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";

@@ -1,6 +1,8 @@
 //! CronJob: makes a Job at each time of a schedule.
 //!
 //! A job's name is made from its scheduled time, so that the same time never makes two. What is due is decided in `due`.
+//!
+//! Upstream: `pkg/controller/cronjob`.
 
 mod due;
 
@@ -21,7 +23,7 @@ use k8s_openapi::jiff::tz::TimeZone;
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::{Meta, controller_of, is_controlled_by, is_namespace_terminating, resolve};
-use due::{Due, Refusal};
+use due::{Due, SkipReason};
 
 /// Added to each wait, so that the scheduled time has surely come.
 const SKEW: Duration = Duration::from_millis(100);
@@ -78,7 +80,7 @@ impl Controller for CronJobController {
             }
         }
         self.clean_up_history(&cron_job, &jobs).await?;
-        self.follow_active(&mut cron_job, &jobs).await?;
+        self.sync_active(&mut cron_job, &jobs).await?;
         let result = self.start_due(key, &mut cron_job, &jobs).await;
         if cron_job.status != cached.status {
             self.context.client.update_status(&cron_job).await?;
@@ -106,7 +108,7 @@ impl CronJobController {
     }
 
     /// Takes finished and vanished jobs off the list of active ones.
-    async fn follow_active(&self, cron_job: &mut CronJob, jobs: &[Arc<Job>]) -> Outcome {
+    async fn sync_active(&self, cron_job: &mut CronJob, jobs: &[Arc<Job>]) -> Outcome {
         let before = cron_job.clone();
         let status = cron_job.status.get_or_insert_default();
         for job in jobs {
@@ -192,7 +194,7 @@ impl CronJobController {
         }
         match &decision.due {
             Due::Nothing => {}
-            Due::Refused(refusal) => self.tell(cron_job, refusal),
+            Due::Skipped(skip_reason) => self.record_skip(cron_job, skip_reason),
             Due::Start { at, replace } => {
                 if *replace {
                     self.delete_active(cron_job, jobs).await?;
@@ -236,14 +238,14 @@ impl CronJobController {
             .ok()
     }
 
-    fn tell(&self, cron_job: &CronJob, refusal: &Refusal) {
-        match refusal {
-            Refusal::TooLate(at) => {
+    fn record_skip(&self, cron_job: &CronJob, skip_reason: &SkipReason) {
+        match skip_reason {
+            SkipReason::TooLate(at) => {
                 let at = at.strftime("%a, %d %b %Y %H:%M:%S +0000");
                 let message = format!("Missed scheduled time to start a job: {at}");
                 self.event(cron_job, EventType::Warning, "MissSchedule", message);
             }
-            Refusal::StillActive => {
+            SkipReason::StillActive => {
                 let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
                 self.event(
                     cron_job,

@@ -2,6 +2,8 @@
 //!
 //! The scheduler places the pods; each is bound to its node by an affinity for the node's name. Which pods to make and to
 //! remove is decided in `plan`, the replacement of old pods in `update`, whether a node takes part in `placement`.
+//!
+//! Upstream: `pkg/controller/daemon`.
 
 mod placement;
 mod plan;
@@ -239,14 +241,14 @@ impl DaemonSetController {
         for _ in created..create.len() {
             self.expectations.creation_observed(key);
         }
-        let answers = join_all(delete.iter().map(|pod| async {
-            let answer = self.pod_control.delete(set, pod).await;
-            if answer.is_err() {
+        let results = join_all(delete.iter().map(|pod| async {
+            let result = self.pod_control.delete(set, pod).await;
+            if result.is_err() {
                 self.expectations.deletion_observed(key, pod.uid());
             }
-            answer
+            result
         }));
-        let refused = answers
+        let refused = results
             .await
             .into_iter()
             .filter_map(Result::err)
@@ -279,7 +281,7 @@ impl DaemonSetController {
                 self.expectations.creation_observed(key);
                 Ok(())
             }
-            answer => answer.map(drop),
+            result => result.map(drop),
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! Each template is one ReplicaSet, named after the template's hash, so doing the same thing twice is harmless. What to
 //! scale is decided in `plan`, what to say about it in `status`, how revisions are counted in `revision`.
+//!
+//! Upstream: `pkg/controller/deployment`.
 
 mod plan;
 mod revision;
@@ -65,7 +67,7 @@ fn selector(deployment: &Deployment) -> Outcome<Selector> {
 }
 
 /// A new deployment waits this long for a set that a former one of its name left behind: to be shown as an orphan, or to go.
-const TAKE_OVER: SignedDuration = SignedDuration::from_secs(30);
+const ADOPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
 /// Whether the set of the same template is one that a former deployment of this name had.
 fn is_left_behind(set: &ReplicaSet, deployment: &Deployment) -> bool {
@@ -101,8 +103,8 @@ impl Rollout {
 
     fn replace(&mut self, set: ReplicaSet) {
         let all = self.old.iter_mut().chain(&mut self.new);
-        if let Some(place) = all.into_iter().find(|s| s.uid() == set.uid()) {
-            *place = set;
+        if let Some(slot) = all.into_iter().find(|s| s.uid() == set.uid()) {
+            *slot = set;
         }
     }
 }
@@ -363,14 +365,14 @@ impl DeploymentController {
         &self,
         rollout: &mut Rollout,
         set: &ReplicaSet,
-        refusal: api_machinery::Status,
+        rejection: api_machinery::Status,
     ) -> Outcome {
         let namespace = Some(rollout.deployment.namespace());
         let existing: ReplicaSet = match self.context.client.get(namespace, set.name()).await {
             Err(status) if is_not_found(&status) => {
-                return Err(Error::NotReady(refusal.to_string()));
+                return Err(Error::NotReady(rejection.to_string()));
             }
-            answer => answer?,
+            result => result?,
         };
         if is_controlled_by(&existing, &rollout.deployment)
             && revision::is_of(&existing, &rollout.deployment)
@@ -384,15 +386,15 @@ impl DeploymentController {
             .context
             .now()
             .duration_since(rollout.deployment.created());
-        if age < TAKE_OVER && is_left_behind(&existing, &rollout.deployment) {
+        if age < ADOPTION_TIMEOUT && is_left_behind(&existing, &rollout.deployment) {
             // It is about to be adopted, or to go; a set with another name would replace all its pods.
-            return Err(Error::NotReady(refusal.to_string()));
+            return Err(Error::NotReady(rejection.to_string()));
         }
         let mut deployment = rollout.deployment.clone();
         let status = deployment.status.get_or_insert_default();
         status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
         self.context.client.update_status(&deployment).await?;
-        Err(Error::NotReady(refusal.to_string()))
+        Err(Error::NotReady(rejection.to_string()))
     }
 
     async fn clean_up(&self, rollout: &Rollout) -> Outcome {

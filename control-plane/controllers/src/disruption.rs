@@ -1,7 +1,9 @@
 //! PodDisruptionBudgets: how many more pods may be taken down just now.
 //!
-//! The eviction API reads the answer from the budget's status, and takes one off for each eviction it grants; the next
+//! The eviction API reads the response from the budget's status, and takes one off for each eviction it grants; the next
 //! change of a pod brings the numbers up to date again.
+//!
+//! Upstream: `pkg/controller/disruption`.
 
 mod budget;
 mod stale;

@@ -17,6 +17,8 @@ pub(crate) enum Error {
     /// A certificate or key could not be made.
     #[error("{0}")]
     Certificate(String),
+    #[error("failed to sign a service account token: {0}")]
+    SignToken(#[source] crate::SigningError),
 }
 
 impl Error {
@@ -30,7 +32,7 @@ impl Error {
                     || api_client::is_not_found(status)
             }
             Self::NotReady(_) => true,
-            Self::Invalid(_) | Self::Certificate(_) => false,
+            Self::Invalid(_) | Self::Certificate(_) | Self::SignToken(_) => false,
         }
     }
 }

@@ -3,6 +3,8 @@
 //! All resources that can be deleted are watched (`monitor`), and `graph` remembers who owns whom. The graph is enough to keep
 //! an object. To delete one it must be proven that each owner is gone (`objects`), and the deletion carries the uid and
 //! resourceVersion that it was decided on.
+//!
+//! Upstream: `pkg/controller/garbagecollector`.
 
 mod graph;
 mod monitor;
@@ -31,7 +33,7 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// Every resource is watched by a stream of its own: an owner's deletion may be seen before dependents that are older.
 /// For so long its dependents are waited for before it is decided that these are all.
-const SETTLING: Duration = Duration::from_millis(200);
+const DEPENDENTS_DELAY: Duration = Duration::from_millis(200);
 /// Owners remembered while they settle; beyond it those that are done are dropped.
 const SETTLING_LIMIT: usize = 1000;
 
@@ -212,10 +214,10 @@ impl GarbageCollector {
         let uid = &node.identity.uid;
         let mut settling = self.settling.lock();
         if settling.len() >= SETTLING_LIMIT {
-            settling.retain(|other, since| other == uid || since.elapsed() < 2 * SETTLING);
+            settling.retain(|other, since| other == uid || since.elapsed() < 2 * DEPENDENTS_DELAY);
         }
         let since = *settling.entry(uid.clone()).or_insert_with(Instant::now);
-        let left = SETTLING.saturating_sub(since.elapsed());
+        let left = DEPENDENTS_DELAY.saturating_sub(since.elapsed());
         if !left.is_zero() {
             self.queue.add_after(uid_key(uid), left);
         }

@@ -3,6 +3,8 @@
 //! Each pod carries a finalizer until it is accounted for: first the job's status names the finished pod as uncounted, then
 //! the finalizer goes, then the number rises. A crash between any two of these steps counts no pod twice and loses none.
 //! The decisions are in `decision`, `indexes`, `policy` and `pods`; the accounting is in `accounting`.
+//!
+//! Upstream: `pkg/controller/job`.
 
 mod accounting;
 mod decision;
@@ -92,7 +94,7 @@ fn selector(job: &Job) -> Outcome<Selector> {
 
 /// What is remembered of a job between reconciliations.
 #[derive(Default)]
-struct Memory {
+struct JobState {
     failures: FailureRecord,
     /// Pods whose finalizer was removed but which the informer still shows with it.
     released: BTreeSet<String>,
@@ -107,7 +109,7 @@ struct JobController {
     pods: Informer<Pod>,
     expectations: Arc<Expectations>,
     pod_control: PodControl,
-    memory: Mutex<HashMap<ObjectKey, (String, Memory)>>,
+    memory: Mutex<HashMap<ObjectKey, (String, JobState)>>,
 }
 
 /// One reconciliation's view of a job.
@@ -118,7 +120,7 @@ struct Sync {
     /// Pods whose finalizer is gone already, whatever the informer shows.
     released: BTreeSet<String>,
     failures: FailureRecord,
-    numbers: decision::Numbers,
+    numbers: decision::PodCounts,
     terminating: i32,
     ready: i32,
     active_count: i32,
@@ -182,13 +184,13 @@ struct ConditionsAndFailure {
 }
 
 impl JobController {
-    fn recall<T>(&self, key: &ObjectKey, job: &Job, read: impl FnOnce(&mut Memory) -> T) -> T {
+    fn recall<T>(&self, key: &ObjectKey, job: &Job, read: impl FnOnce(&mut JobState) -> T) -> T {
         let mut all = self.memory.lock();
         let (uid, memory) = all
             .entry(key.clone())
-            .or_insert_with(|| (job.uid().to_owned(), Memory::default()));
+            .or_insert_with(|| (job.uid().to_owned(), JobState::default()));
         if uid != job.uid() {
-            (*uid, *memory) = (job.uid().to_owned(), Memory::default());
+            (*uid, *memory) = (job.uid().to_owned(), JobState::default());
         }
         read(memory)
     }
@@ -256,7 +258,7 @@ impl JobController {
             terminating: count(&is_terminating),
             ready: count(&|p| is_active(p) && is_ready(p)),
             active_count: crate::support::count(active.len()),
-            numbers: decision::Numbers::default(),
+            numbers: decision::PodCounts::default(),
             verdict: None,
             job,
             pods,
@@ -307,7 +309,7 @@ impl JobController {
         let mut changed = false;
         if decision::is_complete(sync) {
             sync.verdict = Some(decision::success(now));
-        } else if let Verdict::Changed(message) = decision::note_suspension(&mut sync.job, now) {
+        } else if let Verdict::Changed(message) = decision::sync_suspension(&mut sync.job, now) {
             let reason = if is_suspended(&sync.job) {
                 "Suspended"
             } else {

@@ -3,6 +3,8 @@
 //! Each controller is one file (or folder) and one row in `table`. It takes no input but the state that the shared
 //! informers show, decides in a pure function, and writes through the API as its own identity. This crate knows neither
 //! the API server's code nor the store.
+//!
+//! Upstream: `cmd/kube-controller-manager`.
 
 mod autoscaling;
 mod bootstrap;
@@ -40,6 +42,6 @@ mod volumes;
 pub use names::{ControllerList, InvalidControllerList};
 pub use options::{
     AddressBlock, AutoscalingOptions, InvalidAddressBlock, Options, SignAccountToken,
-    SigningAuthority,
+    SigningAuthority, SigningError,
 };
 pub use runtime::run_all;

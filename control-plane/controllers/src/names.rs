@@ -1,4 +1,6 @@
 //! Which controllers run: the list of kube-controller-manager's `--controllers`, with its names.
+//!
+//! Upstream: `cmd/kube-controller-manager/names`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +8,7 @@ use std::str::FromStr;
 use crate::table::ROWS;
 
 /// Controllers that run beside those of the table, in the API server's part of a leader.
-const ELSEWHERE: [&str; 2] = [
+const OUTSIDE_TABLE: [&str; 2] = [
     "clusterrole-aggregation-controller",
     "resourcequota-controller",
 ];
@@ -115,7 +117,7 @@ enum Choice {
     Without(&'static str),
 }
 
-/// A name that cannot be followed.
+/// A name that is not valid here.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum InvalidControllerList {
     #[error("{name:?} is not in the list of known controllers: {}", present().join(", "))]
@@ -131,7 +133,7 @@ fn present() -> Vec<&'static str> {
 }
 
 fn is_present(name: &str) -> bool {
-    ELSEWHERE.contains(&name) || ROWS.iter().any(|row| row.name == name)
+    OUTSIDE_TABLE.contains(&name) || ROWS.iter().any(|row| row.name == name)
 }
 
 impl Default for ControllerList {
@@ -231,7 +233,7 @@ mod tests {
 
     #[test]
     fn every_controller_has_a_name_of_upstreams() {
-        for name in ROWS.iter().map(|row| row.name).chain(ELSEWHERE) {
+        for name in ROWS.iter().map(|row| row.name).chain(OUTSIDE_TABLE) {
             assert!(NAMES.iter().any(|(known, _)| *known == name), "{name}");
         }
     }

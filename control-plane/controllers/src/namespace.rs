@@ -2,6 +2,8 @@
 //!
 //! Pods go first, so that nothing they may still need is taken from under them; everything else follows when they are
 //! gone. What is in a namespace is learned from discovery, so kinds that came at run time are deleted too.
+//!
+//! Upstream: `pkg/controller/namespace`.
 
 mod conditions;
 
@@ -58,7 +60,7 @@ struct NamespaceController {
 
 /// What was found and could not be done in one pass over a namespace.
 #[derive(Debug, Default)]
-struct Findings {
+struct RemainingContent {
     /// Objects left, by resource.
     remaining: BTreeMap<String, usize>,
     /// Objects left that wait for a finalizer, by finalizer.
@@ -67,7 +69,7 @@ struct Findings {
     deletion_failures: Vec<String>,
 }
 
-impl Findings {
+impl RemainingContent {
     fn is_clean(&self) -> bool {
         self.remaining.is_empty()
             && self.discovery_failures.is_empty()
@@ -87,7 +89,7 @@ impl Controller for NamespaceController {
         };
         let namespace: Namespace = match self.context.client.get(None, &key.name).await {
             Err(status) if is_not_found(&status) => return Ok(()),
-            answer => answer?,
+            result => result?,
         };
         if namespace.uid() != cached.uid() || !is_held(&namespace) {
             return Ok(());
@@ -132,17 +134,17 @@ impl NamespaceController {
         Ok(self.context.client.update_status(&namespace).await?)
     }
 
-    async fn delete_content(&self, namespace: &str) -> Outcome<Findings> {
+    async fn delete_content(&self, namespace: &str) -> Outcome<RemainingContent> {
         let Discovered {
             resources,
             failed_groups,
         } = discover(&self.context.client).await?;
-        let mut findings = Findings {
+        let mut findings = RemainingContent {
             discovery_failures: failed_groups
                 .iter()
                 .map(|(group, status)| format!("{group}: {status}"))
                 .collect(),
-            ..Findings::default()
+            ..RemainingContent::default()
         };
         let deletable = |r: &&ApiResource| r.namespaced && r.can("delete") && r.can("list");
         let (pods, others): (Vec<_>, Vec<_>) = resources
@@ -166,7 +168,7 @@ impl NamespaceController {
         &self,
         namespace: &str,
         resource: &ApiResource,
-        findings: &mut Findings,
+        findings: &mut RemainingContent,
     ) {
         let client = &self.context.client;
         let result = async {
@@ -191,7 +193,11 @@ impl NamespaceController {
         }
     }
 
-    async fn report(&self, mut namespace: Namespace, findings: &Findings) -> Outcome<Namespace> {
+    async fn report(
+        &self,
+        mut namespace: Namespace,
+        findings: &RemainingContent,
+    ) -> Outcome<Namespace> {
         let status = namespace.status.get_or_insert_default();
         let conditions = updated_conditions(
             status.conditions.as_deref().unwrap_or_default(),
@@ -204,7 +210,7 @@ impl NamespaceController {
         status.conditions = Some(conditions);
         match self.context.client.update_status(&namespace).await {
             Err(status) if is_not_found(&status) => Ok(namespace),
-            answer => Ok(answer?),
+            result => Ok(result?),
         }
     }
 
@@ -220,7 +226,7 @@ impl NamespaceController {
         {
             Err(status) if is_not_found(&status) => Ok(()),
             Err(status) if is_conflict(&status) => Err(Error::NotReady(status.to_string())),
-            answer => Ok(answer.map(drop)?),
+            result => Ok(result.map(drop)?),
         }
     }
 }

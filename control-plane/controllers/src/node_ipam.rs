@@ -2,6 +2,8 @@
 //!
 //! A block is taken while any node names it. Blocks given out but not yet seen on their node are remembered, so that a
 //! lagging informer never leads to the same block twice.
+//!
+//! Upstream: `pkg/controller/nodeipam`.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,12 +1,14 @@
 //! Node lifecycle: notices nodes that fell silent, and marks what is wrong with a node in conditions and taints.
 //!
-//! A node lives while its status or its Lease in `kube-node-lease` is renewed; `health` takes note of every renewal as it comes,
+//! A node lives while its status or its Lease in `kube-node-lease` is renewed; `health` records every renewal as it comes,
 //! so that silence is noticed when its time is over and not one look later. Taints are decided in `taints`; pods are evicted by
 //! the taint eviction controller.
+//!
+//! Upstream: `pkg/controller/nodelifecycle`.
 
 mod health;
-mod neighbours;
 mod taints;
+mod zone_states;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,15 +26,15 @@ use serde_json::json;
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_ready, node_name};
-use health::{NodeHealth, Signs, lease_beat, ready_status, silence, status_beat};
-use neighbours::Neighbours;
+use health::{Heartbeats, NodeHealth, lease_beat, ready_status, silence, status_beat};
 use taints::{Eviction, with_taints};
+use zone_states::ZoneStates;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Index: the node of every pod that has one.
 pub(crate) const BY_NODE: &str = "by node";
 /// Between two looks at a node that is down: whether its pods may be driven off depends on its neighbours.
-const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(5);
+const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);
 /// Between two nodes that become unreachable in the same zone: a failure of the control plane's own network must not
 /// empty all nodes at once.
 const EVICTION_PAUSE: SignedDuration = SignedDuration::from_secs(10);
@@ -51,17 +53,17 @@ pub(crate) fn pods_by_node(context: &Context) -> Informer<Pod> {
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let leases = context.informer::<Lease>();
-    let signs = Arc::new(Signs::new(context.now()));
-    let (heard, clock) = (signs.clone(), context.clock.clone());
+    let heartbeats = Arc::new(Heartbeats::new(context.now()));
+    let (heard, clock) = (heartbeats.clone(), context.clock.clone());
     leases.on_change(move |change| {
         let lease = change.object();
         if lease.namespace() == LEASE_NAMESPACE {
             heard.hear(lease.name(), change, lease_beat, clock());
         }
     });
-    let (keys, heard, clock) = (queue.clone(), signs.clone(), context.clock.clone());
-    let neighbours = Arc::new(Mutex::new(Neighbours::default()));
-    let counted = neighbours.clone();
+    let (keys, heard, clock) = (queue.clone(), heartbeats.clone(), context.clock.clone());
+    let zone_states = Arc::new(Mutex::new(ZoneStates::default()));
+    let counted = zone_states.clone();
     nodes.on_change(move |change| {
         counted.lock().apply(change);
         heard.hear(change.object().name(), change, status_beat, clock());
@@ -74,8 +76,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         context: context.clone(),
         queue: queue.clone(),
         nodes,
-        neighbours,
-        signs,
+        zone_states,
+        heartbeats,
         known: Mutex::default(),
         next_eviction: Mutex::default(),
     })
@@ -100,8 +102,8 @@ struct NodeLifecycle {
     context: Context,
     queue: Queue,
     nodes: Informer<Node>,
-    neighbours: Arc<Mutex<Neighbours>>,
-    signs: Arc<Signs>,
+    zone_states: Arc<Mutex<ZoneStates>>,
+    heartbeats: Arc<Heartbeats>,
     pods: Informer<Pod>,
     known: Mutex<HashMap<String, NodeHealth>>,
     /// When the next node of a zone may be marked for eviction.
@@ -113,7 +115,7 @@ impl Controller for NodeLifecycle {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(node) = self.nodes.get(key) else {
             self.known.lock().remove(&key.name);
-            self.signs.forget(&key.name);
+            self.heartbeats.forget(&key.name);
             return Ok(());
         };
         let now = self.context.now();
@@ -125,12 +127,12 @@ impl Controller for NodeLifecycle {
             node.status = Some(status);
             node = match self.context.client.update_status(&node).await {
                 Err(status) if is_not_found(&status) => return Ok(()),
-                answer => answer?,
+                result => result?,
             };
         }
         let ready = ready_status(&node);
         if was_ready != Some(false) && ready != Some("True") && ready.is_some() {
-            self.tell_not_ready(&node, was_ready).await?;
+            self.mark_pods_not_ready(&node, was_ready).await?;
         }
         self.mark(key, &node, now).await?;
         if let Some(known) = self.known.lock().get_mut(&key.name) {
@@ -139,7 +141,7 @@ impl Controller for NodeLifecycle {
         let next = if deadline > now {
             deadline
         } else {
-            now + LOOK_AGAIN
+            now + MONITOR_PERIOD
         };
         self.arm(key, next, now);
         Ok(())
@@ -176,7 +178,7 @@ impl NodeLifecycle {
             options.node_monitor_grace_period
         };
         let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
-        (self.signs.deadline(node, grace), was_ready)
+        (self.heartbeats.deadline(node, grace), was_ready)
     }
 
     /// One timer per node: it looks again when the node's silence would be too long.
@@ -191,7 +193,7 @@ impl NodeLifecycle {
         }
     }
 
-    async fn tell_not_ready(&self, node: &Node, was_ready: Option<bool>) -> Outcome {
+    async fn mark_pods_not_ready(&self, node: &Node, was_ready: Option<bool>) -> Outcome {
         if was_ready == Some(true) {
             let message = format!("Node {} status is now: NodeNotReady", node.name());
             self.context
@@ -199,12 +201,12 @@ impl NodeLifecycle {
                 .record_for(node, EventType::Normal, "NodeNotReady", message);
         }
         let pods = self.pods.by_index(BY_NODE, node.name());
-        let answers = join_all(
+        let results = join_all(
             pods.iter()
                 .filter(|pod| is_ready(pod))
                 .map(|pod| self.mark_not_ready(pod)),
         );
-        answers.await.into_iter().collect()
+        results.await.into_iter().collect()
     }
 
     /// A pod on a node that cannot be asked must not be sent traffic.
@@ -258,12 +260,12 @@ impl NodeLifecycle {
 
     /// Whether pods may be driven off the node, given how its neighbours are.
     fn eviction(&self, node: &Node, now: Timestamp) -> Eviction {
-        let neighbours = self.neighbours.lock();
+        let zone_states = self.zone_states.lock();
         if ready_status(node) == Some("True") || taints::is_evicting(node) {
-            return Eviction::Now.unless_all_are_down(&neighbours);
+            return Eviction::Now.unless_all_are_down(&zone_states);
         }
-        let eviction = Eviction::decide(node, &neighbours);
-        drop(neighbours);
+        let eviction = Eviction::decide(node, &zone_states);
+        drop(zone_states);
         if eviction != Eviction::Now {
             return eviction;
         }

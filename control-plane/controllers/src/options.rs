@@ -20,7 +20,7 @@ pub struct AddressBlock {
 }
 
 impl AddressBlock {
-    /// Whether the address lies in the block.
+    /// Whether the address is in the block.
     pub fn contains(self, address: IpAddr) -> bool {
         match (self.address, address) {
             (IpAddr::V4(network), IpAddr::V4(address)) => {
@@ -69,9 +69,12 @@ pub struct SigningAuthority {
 
 /// Makes the lasting token of an account for the Secret that will hold it, or says why it cannot.
 pub type SignAccountToken =
-    Arc<dyn Fn(&ServiceAccount, &Secret) -> Result<String, String> + Send + Sync>;
+    Arc<dyn Fn(&ServiceAccount, &Secret) -> Result<String, SigningError> + Send + Sync>;
 
-/// How HorizontalPodAutoscalers are followed.
+/// The error of whoever holds the keys.
+pub type SigningError = Box<dyn std::error::Error + Send + Sync>;
+
+/// How HorizontalPodAutoscalers are reconciled.
 #[derive(Clone, Debug)]
 pub struct AutoscalingOptions {
     /// How often each is looked at.
@@ -118,7 +121,7 @@ pub struct Options {
     pub signing_duration: Duration,
     /// How long a node may be silent before it counts as unreachable.
     pub node_monitor_grace_period: Duration,
-    /// How long a new node may take until its first sign of life.
+    /// How long a new node may take until its first heartbeat.
     pub node_startup_grace_period: Duration,
     /// Finished pods that are kept before the oldest are removed.
     pub terminated_pod_gc_threshold: usize,

@@ -2,6 +2,8 @@
 //!
 //! Those on nodes that no longer exist, those deleted before they were placed, those stuck on nodes that were declared out
 //! of service or that have ended their pods by themselves, and the oldest finished ones when there are too many.
+//!
+//! Upstream: `pkg/controller/podgc`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const SELF_FENCE: &str = "xebec.io/self-fence";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// Such an agent ends no pod sooner than this after its last contact.
-const FENCE_PATIENCE: SignedDuration = SignedDuration::from_secs(40);
+const FENCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
 /// A node may be missing for this long before its pods are: it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// Index: every finished pod.
@@ -107,7 +109,7 @@ fn fenced_at(pod: &Pod, node: &Node, now: Timestamp) -> Option<Timestamp> {
     let mut since = unreachable
         .iter()
         .filter_map(|taint| taint.time_added.as_ref());
-    let begun = evicted.max(since.next()?.0 + FENCE_PATIENCE);
+    let begun = evicted.max(since.next()?.0 + FENCE_TIMEOUT);
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(30).max(0);
     Some(begun + SignedDuration::from_secs(grace))
@@ -218,7 +220,7 @@ impl PodGc {
                 .await
             {
                 Err(status) if is_not_found(&status) => return Ok(()),
-                answer => answer?,
+                result => result?,
             };
         }
         let options = DeleteOptions {

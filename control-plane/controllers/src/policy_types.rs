@@ -1,5 +1,7 @@
 //! ValidatingAdmissionPolicies: holds their expressions against the types of what they are about, and tells in their status what
 //! can never work. It changes nothing about what a policy does.
+//!
+//! Upstream: `pkg/controller/validatingadmissionpolicystatus`.
 
 mod check;
 mod schema;
@@ -19,7 +21,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
 use crate::resources::kinds;
-use check::{Checked, warnings};
+use check::{CheckedType, warnings};
 
 /// Types that one policy is checked against; more say little.
 const TYPES_LIMIT: usize = 10;
@@ -92,7 +94,7 @@ impl PolicyTypes {
         let mut types = Vec::new();
         for name in self.types(rules.unwrap_or_default()).await? {
             if let Some(schema) = documents.schema(&name).await? {
-                types.push(Checked { name, schema });
+                types.push(CheckedType { name, schema });
             }
         }
         // Many expressions and large types take a while.
@@ -158,11 +160,11 @@ impl Documents<'_> {
             group => format!("/openapi/v3/apis/{group}/{version}"),
         };
         if !self.known.contains_key(&path) {
-            let answer = self
+            let result = self
                 .client
                 .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
                 .await;
-            let document = match answer {
+            let document = match result {
                 // It may come from an aggregated API. Without a usable one, its types are not checked.
                 Ok(text) => api_machinery::parse_json(&text)
                     .inspect_err(

@@ -2,6 +2,8 @@
 //!
 //! Both kinds are one algorithm over [`Replicated`]. A key is left alone while pods that were created or deleted for it
 //! have not been seen yet, so a lagging informer never leads to too many pods.
+//!
+//! Upstream: `pkg/controller/replicaset`.
 
 mod kinds;
 mod plan;
@@ -82,7 +84,7 @@ impl<K: Replicated> ReplicaController<K> {
                     self.expectations.creation_observed(key);
                     Ok(())
                 }
-                answer => answer.map(drop),
+                result => result.map(drop),
             }
         })
         .await;
@@ -95,14 +97,14 @@ impl<K: Replicated> ReplicaController<K> {
     async fn delete(&self, key: &ObjectKey, owner: &K, pods: &[Arc<Pod>]) -> Outcome {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
-        let answers = join_all(pods.iter().map(|pod| async {
-            let answer = self.pod_control.delete(owner, pod).await;
-            if answer.is_err() {
+        let results = join_all(pods.iter().map(|pod| async {
+            let result = self.pod_control.delete(owner, pod).await;
+            if result.is_err() {
                 self.expectations.deletion_observed(key, pod.uid());
             }
-            answer
+            result
         }));
-        let failure = answers
+        let failure = results
             .await
             .into_iter()
             .filter_map(Result::err)

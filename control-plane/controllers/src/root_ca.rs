@@ -1,4 +1,6 @@
 //! The ConfigMap `kube-root-ca.crt` of every namespace: with it pods verify the API server.
+//!
+//! Upstream: `pkg/controller/certificates/rootcacertpublisher`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

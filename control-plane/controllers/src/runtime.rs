@@ -14,6 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 use crate::context::{Context, Controller, Queue};
 use crate::options::Options;
@@ -23,7 +24,7 @@ const FIX: &str = "it is retried automatically; if this lasts, correct or delete
 
 /// Runs all controllers until `shutdown` is cancelled, and returns when every one of them has stopped.
 ///
-/// Meant to be called anew for each term of leadership, with informers of that term: `fence` goes with every write, so
+/// Meant to be called again for each term of leadership, with informers of that term: `fence` goes with every write, so
 /// that the store refuses what is still under way when the term has ended.
 pub async fn run_all(
     backend: Arc<dyn Backend>,
@@ -133,7 +134,9 @@ async fn work(
     panics: Arc<Panics>,
 ) {
     while let Some(key) = queue.next().await {
-        match reconcile(row, controller.as_ref(), &panics, &key).await {
+        let span = tracing::info_span!("reconcile", controller = row.name, %key);
+        let reconciled = reconcile(row, controller.as_ref(), &panics, &key);
+        match reconciled.instrument(span).await {
             true => queue.forget(&key),
             false => queue.retry(key.clone()),
         }
@@ -152,10 +155,10 @@ async fn reconcile(
     match panics.record(row.name, key, outcome.await) {
         Some(Ok(())) => return true,
         Some(Err(error)) if error.is_routine() => {
-            tracing::debug!(controller = row.name, %key, %error, "trying again");
+            tracing::debug!(%error, "reconcile is retried");
         }
         Some(Err(error)) => {
-            tracing::warn!(controller = row.name, %key, %error, "reconciliation failed; trying again");
+            tracing::warn!(%error, "reconcile failed; retrying");
         }
         None => {}
     }

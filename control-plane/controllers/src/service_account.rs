@@ -1,5 +1,7 @@
 //! Service accounts: the `default` one of every namespace, as which pods run that name no other, is made here; `tokens` fills
 //! lasting tokens, `unused_tokens` ends those that nobody asked for.
+//!
+//! Upstream: `pkg/controller/serviceaccount`.
 
 mod tokens;
 mod unused_tokens;

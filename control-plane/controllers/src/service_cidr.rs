@@ -1,5 +1,7 @@
 //! ServiceCIDRs: says which are ready to give addresses to Services, and keeps a deleted one while addresses are in use that
 //! no other contains.
+//!
+//! Upstream: `pkg/controller/servicecidrs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::context::{Context, Queue, enqueue_on_change};
-use crate::support::{Meta, is_ready, is_terminal, matches_all, node_name};
+use crate::support::{Meta, has_labels, is_ready, is_terminal, node_name};
 
 pub(crate) use endpoints::start as start_endpoints;
 pub(crate) use mirroring::start as start_mirroring;
@@ -124,7 +124,7 @@ fn selected_pods(
     selector: &BTreeMap<String, String>,
 ) -> Vec<Arc<Pod>> {
     let all = pods.list_namespace(service.namespace()).into_iter();
-    all.filter(|pod| matches_all(selector, pod.labels()))
+    all.filter(|pod| has_labels(selector, pod.labels()))
         .collect()
 }
 
@@ -144,7 +144,7 @@ fn route(context: &Context, queue: &Queue) {
             let Some(selector) = selector(&service) else {
                 continue;
             };
-            let selected = |pod: &Arc<Pod>| matches_all(selector, pod.labels());
+            let selected = |pod: &Arc<Pod>| has_labels(selector, pod.labels());
             if selected(pod) || former.as_ref().is_some_and(selected) {
                 queue.add(ObjectKey::of(service.as_ref()));
             }

@@ -2,6 +2,8 @@
 //!
 //! What comes next is decided in `plan`; `identity` says what the pod and the claims of an ordinal look like. Names are
 //! fixed, so the same step taken twice meets its own result: no expectations are needed.
+//!
+//! Upstream: `pkg/controller/statefulset`.
 
 mod claims;
 mod identity;

@@ -1,6 +1,8 @@
 //! What several controllers share: object metadata, selectors, adoption, expectations, pods, hashes, histories.
 //!
 //! Everything here is either pure or a thin call to the API; no rule of a single controller belongs here.
+//!
+//! Upstream: `pkg/controller/controller_utils.go`.
 
 mod adoption;
 mod backoff;
@@ -18,12 +20,13 @@ mod scaled;
 
 pub(crate) use adoption::claim_objects;
 pub(crate) use backoff::Backoff;
+pub(crate) use corev1_helpers::has_labels;
 pub(crate) use expectations::Expectations;
 pub(crate) use finalizers::set_finalizer;
 pub(crate) use hash::computed_hash;
-pub(crate) use labels::{Selector, matches_all};
+pub(crate) use labels::Selector;
 pub(crate) use meta::{Meta, controller_of, is_controlled_by, owner_reference};
-pub(crate) use node_match::{affinity_matches, is_ready_node, taints, tolerates_all};
+pub(crate) use node_match::{is_ready_node, taints, tolerates_all};
 pub(crate) use pod_control::{BURST_REPLICAS, PodControl, is_namespace_terminating, slow_start};
 pub(crate) use pods::*;
 pub(crate) use routing::{index_orphans, owned_and_orphans, resolve, route_dependents, route_pods};

@@ -1,4 +1,6 @@
 //! The table of controllers: one row each. To add a controller, add its file and its row.
+//!
+//! Upstream: `cmd/kube-controller-manager/app/controllermanager.go`.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ pub(crate) struct Row {
     pub(crate) identity: &'static str,
     /// Keys that are worked on at the same time.
     pub(crate) workers: usize,
-    /// Registers with the informers and answers what reconciles one key.
+    /// Registers with the informers and returns what reconciles one key.
     pub(crate) start: fn(&Context, &Queue) -> Arc<dyn Controller>,
 }
 

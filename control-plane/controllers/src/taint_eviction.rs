@@ -2,12 +2,14 @@
 //!
 //! The time that a pod may stay is counted from when the taint was added (or the pod was made), both of which are in the
 //! cluster's state: a new leader goes on counting where the old one stopped.
+//!
+//! Upstream: `pkg/controller/tainteviction`.
 
 use std::sync::Arc;
 
-use api_client::terms::tolerates;
 use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
+use corev1_helpers::{pod_tolerates, toleration_seconds};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -106,7 +108,7 @@ impl TaintEviction {
             .await
         {
             Err(status) if is_not_found(&status) => return Ok(()),
-            answer => answer?,
+            result => result?,
         };
         let options = DeleteOptions {
             uid: pod.metadata.uid.clone(),
@@ -136,27 +138,18 @@ pub(crate) fn disruption_target(
 
 /// When the pod has to go; none if it may stay.
 pub(crate) fn eviction_time(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
-    let tolerations = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.tolerations.as_deref())
-        .unwrap_or_default();
     let mut earliest: Option<Timestamp> = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
-        let mut tolerating = tolerations
-            .iter()
-            .filter(|t| tolerates(t, taint))
-            .peekable();
-        if tolerating.peek().is_none() {
+        if !pod_tolerates(pod, taint) {
             return Some(now);
         }
-        if let Some(seconds) = tolerating.filter_map(|t| t.toleration_seconds).min() {
+        if let Some(seconds) = toleration_seconds(pod, taint) {
             let since = taint
                 .time_added
                 .as_ref()
                 .map_or(now, |t| t.0)
                 .max(pod.created());
-            let at = since + SignedDuration::from_secs(seconds.max(0));
+            let at = since + SignedDuration::from_secs(seconds);
             earliest = Some(earliest.map_or(at, |known| known.min(at)));
         }
     }

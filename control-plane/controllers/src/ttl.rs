@@ -1,5 +1,7 @@
 //! How long the agents of nodes may keep ConfigMaps and Secrets before they ask again: an annotation on every node, the
 //! longer the more nodes there are.
+//!
+//! Upstream: `pkg/controller/ttl`.
 
 use std::sync::Arc;
 

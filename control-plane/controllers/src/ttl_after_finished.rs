@@ -1,4 +1,6 @@
 //! Deletes finished Jobs when their `ttlSecondsAfterFinished` has passed.
+//!
+//! Upstream: `pkg/controller/ttlafterfinished`.
 
 use std::sync::Arc;
 
@@ -41,7 +43,7 @@ impl Controller for TtlAfterFinished {
             self.queue.add_after(key.clone(), until(now, expiry));
             return Ok(());
         }
-        // The time to live may have been changed since; only the job that was judged is deleted.
+        // The time to live may have been changed since; only the job that was checked is deleted.
         let options = DeleteOptions {
             propagation: Some(Propagation::Foreground),
             uid: job.metadata.uid.clone(),

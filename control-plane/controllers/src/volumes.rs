@@ -2,12 +2,14 @@
 //!
 //! Which volume suits which claim, the names of annotations, and who belongs to whom are in `api_client::storage`, which the
 //! scheduler shares.
+//!
+//! Upstream: `pkg/controller/volume`.
 
 pub(crate) mod attach;
 pub(crate) mod binder;
 pub(crate) mod ephemeral;
 pub(crate) mod expander;
-mod growth;
+mod expansion;
 mod latest;
 pub(crate) mod local;
 pub(crate) mod protection;

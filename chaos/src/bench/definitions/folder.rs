@@ -45,14 +45,14 @@ fn documents(file: &Path) -> Result<Vec<Value>> {
 }
 
 /// The same definition in another group, beside which the original may exist.
-fn renamed(definition: &Value, copy: usize) -> Result<Value> {
-    let group = format!("{}.b{copy}.example.com", text(definition, "/spec/group")?);
-    let name = format!("{}.{group}", text(definition, "/spec/names/plural")?);
-    text(definition, "/metadata/name")?;
-    let mut definition = definition.clone();
-    definition["metadata"]["name"] = name.into();
-    definition["spec"]["group"] = group.into();
-    Ok(definition)
+fn renamed(crd: &Value, copy: usize) -> Result<Value> {
+    let group = format!("{}.b{copy}.example.com", text(crd, "/spec/group")?);
+    let name = format!("{}.{group}", text(crd, "/spec/names/plural")?);
+    text(crd, "/metadata/name")?;
+    let mut crd = crd.clone();
+    crd["metadata"]["name"] = name.into();
+    crd["spec"]["group"] = group.into();
+    Ok(crd)
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ const WORDS: [&str; 24] = [
 ];
 
 /// The definition of a number, always the same.
-pub fn definition(number: usize) -> Value {
+pub fn crd(number: usize) -> Value {
     let mut random = Random::new(number as u64);
     let group = format!("g{}.bench.example.com", number / GROUP_SIZE);
     let (plural, kind) = (format!("parts{number}"), format!("Part{number}"));
@@ -127,11 +127,11 @@ mod tests {
 
     #[test]
     fn definitions_differ_and_have_the_size_of_real_ones() {
-        let all: Vec<String> = (0..50).map(|n| definition(n).to_string()).collect();
+        let all: Vec<String> = (0..50).map(|n| crd(n).to_string()).collect();
         for text in &all {
             assert!((70_000..85_000).contains(&text.len()), "{}", text.len());
         }
         assert_eq!(all.iter().collect::<HashSet<_>>().len(), all.len());
-        assert_eq!(all[7], definition(7).to_string());
+        assert_eq!(all[7], crd(7).to_string());
     }
 }

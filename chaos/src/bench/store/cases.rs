@@ -89,7 +89,7 @@ pub fn value(number: u64) -> Bytes {
     POOL.slice(at..at + VALUE_BYTES)
 }
 
-/// What the load looks at in the answer to a range; the rest is skipped, not copied.
+/// What the load looks at in the response to a range; the rest is skipped, not copied.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Rows {
     #[prost(message, repeated, tag = "2")]
@@ -127,8 +127,8 @@ async fn get(wire: Wire, number: u64) -> Result<()> {
         key: key(number),
         ..Default::default()
     };
-    let answer = Rows::decode(wire.call("KV/Range", &request).await?)?;
-    ensure!(answer.kvs.len() == 1, "a key is missing");
+    let reply = Rows::decode(wire.call("KV/Range", &request).await?)?;
+    ensure!(reply.kvs.len() == 1, "a key is missing");
     Ok(())
 }
 
@@ -139,8 +139,8 @@ async fn range(wire: Wire, number: u64) -> Result<()> {
         range_end: format!("/bench/{:08}", start + RANGE_KEYS).into(),
         ..Default::default()
     };
-    let answer = Rows::decode(wire.call("KV/Range", &request).await?)?;
-    ensure!(answer.kvs.len() as u64 == RANGE_KEYS, "keys are missing");
+    let reply = Rows::decode(wire.call("KV/Range", &request).await?)?;
+    ensure!(reply.kvs.len() as u64 == RANGE_KEYS, "keys are missing");
     Ok(())
 }
 
@@ -166,8 +166,8 @@ async fn read_modify_write(wire: Wire, number: u64) -> Result<()> {
         ..Default::default()
     };
     // Keys come around only every 10,000 operations: nobody else has it in hand.
-    let answer = Succeeded::decode(wire.call("KV/Txn", &request).await?)?;
-    ensure!(answer.succeeded, "a key was changed by someone else");
+    let reply = Succeeded::decode(wire.call("KV/Txn", &request).await?)?;
+    ensure!(reply.succeeded, "a key was changed by someone else");
     Ok(())
 }
 

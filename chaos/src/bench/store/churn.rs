@@ -16,7 +16,7 @@ use super::server::Server;
 
 const CLIENTS: u64 = 100;
 /// Directory sizes are looked at this often.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A directory has come to rest when it has not become smaller for so long.
 const REST: Duration = Duration::from_secs(5);
 
@@ -44,7 +44,7 @@ pub struct Churn {
 struct Progress {
     next: Cell<u64>,
     answered: Cell<u64>,
-    last_answer: Cell<Instant>,
+    last_response: Cell<Instant>,
     stall: Cell<Duration>,
     slowest: Cell<Duration>,
     revision: Cell<i64>,
@@ -61,7 +61,7 @@ pub async fn run(server: &Server, updates: u64, compact_every: Duration) -> Resu
     let progress = Rc::new(Progress {
         next: Cell::new(0),
         answered: Cell::new(0),
-        last_answer: Cell::new(start),
+        last_response: Cell::new(start),
         stall: Cell::default(),
         slowest: Cell::default(),
         revision: Cell::new(0),
@@ -77,7 +77,7 @@ pub async fn run(server: &Server, updates: u64, compact_every: Duration) -> Resu
         live: KEYS * row_bytes,
         ..Default::default()
     };
-    let mut looks = interval(LOOK);
+    let mut looks = interval(POLL_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut compacted_at = (start, 0);
     loop {
@@ -110,7 +110,7 @@ pub async fn run(server: &Server, updates: u64, compact_every: Duration) -> Resu
 async fn come_to_rest(server: &Server) -> u64 {
     let mut smallest = server.disk();
     let mut since = Instant::now();
-    let mut looks = interval(LOOK);
+    let mut looks = interval(POLL_INTERVAL);
     while since.elapsed() < REST {
         looks.tick().await;
         let now = server.disk();
@@ -136,15 +136,15 @@ async fn update(client: Client, progress: Rc<Progress>, updates: u64) -> Result<
             return Ok(());
         }
         let begun = Instant::now();
-        let answer = client.put(&put_request(number)).await?;
+        let reply = client.put(&put_request(number)).await?;
         let now = Instant::now();
-        let silent = now - progress.last_answer.replace(now);
+        let silent = now - progress.last_response.replace(now);
         progress.stall.set(progress.stall.get().max(silent));
         progress
             .slowest
             .set(progress.slowest.get().max(now - begun));
         progress.answered.set(progress.answered.get() + 1);
-        let revision = answer.header.map_or(0, |header| header.revision);
+        let revision = reply.header.map_or(0, |header| header.revision);
         progress.revision.set(progress.revision.get().max(revision));
     }
 }

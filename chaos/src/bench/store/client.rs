@@ -74,7 +74,7 @@ impl Client {
                 Err(error) => error,
             };
             if Instant::now() > deadline {
-                return Err(error.context(format!("{url} does not answer")));
+                return Err(error.context(format!("{url} does not respond")));
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -110,12 +110,12 @@ impl Client {
 
     async fn call<A: Message + Default>(&self, uri: &Uri, request: &impl Message) -> Result<A> {
         let mut stream = self.open(uri, request, true).await?;
-        let answer: A = stream
+        let reply: A = stream
             .next()
             .await?
-            .context("an answer without a message")?;
+            .context("a response without a message")?;
         stream.finish().await?;
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Opens a stream and sends its first message; it goes on until it is dropped.

@@ -9,7 +9,7 @@ const OWN_TABLE: usize = 62;
 const POST: u8 = 0x83;
 const HTTP: u8 = 0x86;
 /// A header that is to be remembered, with the number of its name, or 0 before a name of its own.
-const REMEMBERED: u8 = 0x40;
+const INCREMENTAL_INDEXING: u8 = 0x40;
 const AUTHORITY: u8 = 1;
 const PATH: u8 = 4;
 const CONTENT_TYPE: u8 = 31;
@@ -68,7 +68,7 @@ impl Headers {
     }
 
     fn remember(&mut self, out: &mut BytesMut, name: u8, own_name: Option<&str>, value: &str) {
-        out.put_u8(REMEMBERED | name);
+        out.put_u8(INCREMENTAL_INDEXING | name);
         for text in own_name.into_iter().chain([value]) {
             debug_assert!(text.len() < 127, "short headers");
             out.put_u8(text.len() as u8);

@@ -55,7 +55,7 @@ fn empty() -> Histogram<u64> {
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     pub duration: Duration,
-    /// Requests per second of all clients together; none: as fast as the answers come.
+    /// Requests per second of all clients together; none: as fast as the responses come.
     pub rate: Option<f64>,
 }
 

@@ -9,7 +9,7 @@ use super::load::Sample;
 
 /// The medians of one case at one server.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Figures {
+pub struct Summary {
     /// Per second.
     pub rate: f64,
     pub p50_ms: f64,
@@ -18,7 +18,7 @@ pub struct Figures {
     pub cpu_micros: Option<f64>,
 }
 
-impl Figures {
+impl Summary {
     /// Medians over rounds; the rounds are not empty.
     pub fn of(rounds: &[Sample]) -> Self {
         let percentile = |q: f64| {
@@ -70,7 +70,7 @@ pub fn row(name: &str, cells: impl IntoIterator<Item = String>) -> Vec<Cell> {
 }
 
 /// Prints one case: each server, and its ratios to the first.
-pub fn print_cases(results: &[(String, Vec<(String, Figures)>)]) {
+pub fn print_cases(results: &[(String, Vec<(String, Summary)>)]) {
     let mut table = table([
         "",
         "server",
@@ -86,22 +86,22 @@ pub fn print_cases(results: &[(String, Vec<(String, Figures)>)]) {
         let Some((_, base)) = servers.first() else {
             continue;
         };
-        for (number, (server, figures)) in servers.iter().enumerate() {
+        for (number, (server, summary)) in servers.iter().enumerate() {
             let times = |ratio: Option<f64>| match ratio {
                 Some(ratio) if number > 0 => format!("{ratio:.2}x"),
                 _ => String::new(),
             };
-            let cpu = base.cpu_micros.zip(figures.cpu_micros);
+            let cpu = base.cpu_micros.zip(summary.cpu_micros);
             let cells = [
                 server.clone(),
-                format!("{:.0}", figures.rate),
-                format!("{:.2}", figures.p50_ms),
-                format!("{:.2}", figures.p99_ms),
-                figures
+                format!("{:.0}", summary.rate),
+                format!("{:.2}", summary.p50_ms),
+                format!("{:.2}", summary.p99_ms),
+                summary
                     .cpu_micros
                     .map_or(String::new(), |cpu| format!("{cpu:.1}")),
-                times(Some(figures.rate / base.rate)),
-                times(Some(figures.p99_ms / base.p99_ms)),
+                times(Some(summary.rate / base.rate)),
+                times(Some(summary.p99_ms / base.p99_ms)),
                 times(cpu.map(|(theirs, ours)| theirs / ours)),
             ];
             table.add_row(row(case, cells));

@@ -1,7 +1,7 @@
 //! The load's own HTTP/2: one connection, unary gRPC calls, and nothing else.
 //!
 //! Client and servers share the machine's cores. What the load costs is taken from the servers under test, and flatters
-//! whoever costs much; so a call is some bytes behind others, and its answer is counted, not decoded. Field numbers and
+//! whoever costs much; so a call is some bytes behind others, and its response is counted, not decoded. Field numbers and
 //! flags are those of RFC 9113 and RFC 7541. Only plain HTTP, one thread.
 
 use std::cell::RefCell;
@@ -63,7 +63,7 @@ struct State {
     held: VecDeque<Bytes>,
     /// Bytes of messages that the server takes before it renews the window.
     room: i64,
-    /// Bytes of answers since the window was last renewed.
+    /// Bytes of responses since the window was last renewed.
     taken: u32,
     /// Of the task that writes.
     writer: Option<Waker>,
@@ -73,7 +73,7 @@ struct State {
 
 #[derive(Default)]
 struct Call {
-    answer: BytesMut,
+    reply: BytesMut,
     done: Option<Result<(), &'static str>>,
     waker: Option<Waker>,
 }
@@ -111,7 +111,7 @@ impl Wire {
         Ok(Self(state))
     }
 
-    /// Calls a unary method, e.g. `KV/Put`; the bytes of the answer's message.
+    /// Calls a unary method, e.g. `KV/Put`; the bytes of the response's message.
     ///
     /// # Errors
     /// The server refused, or the connection broke. What the server said is not kept.
@@ -134,16 +134,16 @@ impl Wire {
             bail!("{method}: {why}");
         }
         ensure!(
-            call.answer.len() >= MESSAGE_HEADER,
+            call.reply.len() >= MESSAGE_HEADER,
             "{method}: the server refused"
         );
-        let len = (&call.answer[1..MESSAGE_HEADER]).get_u32() as usize;
+        let len = (&call.reply[1..MESSAGE_HEADER]).get_u32() as usize;
         ensure!(
-            call.answer[0] == 0 && call.answer.len() == MESSAGE_HEADER + len,
+            call.reply[0] == 0 && call.reply.len() == MESSAGE_HEADER + len,
             "{method}: not one plain message"
         );
-        call.answer.advance(MESSAGE_HEADER);
-        Ok(call.answer.freeze())
+        call.reply.advance(MESSAGE_HEADER);
+        Ok(call.reply.freeze())
     }
 }
 
@@ -251,7 +251,7 @@ impl State {
                 ensure!(flags & flag::PADDED == 0, "padding that nobody needs");
                 self.taken += payload.len() as u32;
                 if let Some(call) = self.calls.get_mut(&stream) {
-                    call.answer.extend_from_slice(payload);
+                    call.reply.extend_from_slice(payload);
                 }
             }
             kind::RESET => self.finish(stream, Err("the server reset the stream")),

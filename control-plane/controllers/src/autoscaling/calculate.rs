@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_machinery::Quantity;
+use corev1_helpers::is_sidecar;
+use corev1_helpers::quantity::milli;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -14,14 +15,14 @@ use crate::support::{Meta, condition, is_ready, phase};
 
 /// What a pod was measured at.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Figure {
+pub(super) struct PodMetric {
     pub(super) value: i64,
     pub(super) at: Timestamp,
     pub(super) window: SignedDuration,
 }
 
 /// By pod name.
-pub(super) type Figures = BTreeMap<String, Figure>;
+pub(super) type PodMetricsInfo = BTreeMap<String, PodMetric>;
 
 /// How far a measured value may be off its target before anything is done, as a share.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,9 +37,9 @@ impl Tolerances {
     }
 }
 
-/// What is needed to judge any metric.
+/// What is needed to evaluate any metric.
 #[derive(Clone, Copy)]
-pub(super) struct Situation<'a> {
+pub(super) struct ReplicaCalculator<'a> {
     /// All that the target's selector selects.
     pub(super) pods: &'a [Arc<Pod>],
     /// Replicas that the target asks for now.
@@ -72,66 +73,75 @@ const NO_PODS: &str = "no pods returned by selector while calculating replica co
 
 /// The replicas that bring `resource` to a share of what the pods ask for, in percent.
 pub(super) fn by_utilization(
-    situation: &Situation,
-    figures: Figures,
+    calculator: &ReplicaCalculator,
+    samples: PodMetricsInfo,
     resource: &str,
     container: &str,
     target: i32,
 ) -> Result<(i32, Average), String> {
-    let requests = requests(situation.pods, container, resource);
-    let measure = |figures: &Figures| {
+    let requests = requests(calculator.pods, container, resource);
+    let measure = |samples: &PodMetricsInfo| {
         let requests = requests.as_ref().map_err(Clone::clone)?;
-        utilization(figures, requests, target)
+        utilization(samples, requests, target)
     };
     let assumed = |pod: &str| {
         let request = requests.as_ref().ok().and_then(|all| all.get(pod));
         let request = request.copied().unwrap_or(0);
         request.saturating_mul(i64::from(target.max(100))) / 100
     };
-    propose(situation, figures, resource == "cpu", &measure, &assumed)
+    propose(calculator, samples, resource == "cpu", &measure, &assumed)
 }
 
 /// The replicas that bring the average of a value to a target.
 pub(super) fn by_average(
-    situation: &Situation,
-    figures: Figures,
+    calculator: &ReplicaCalculator,
+    samples: PodMetricsInfo,
     is_cpu: bool,
     target: i64,
 ) -> Result<(i32, Average), String> {
-    let measure = |figures: &Figures| {
-        let value = total(figures.values().map(|f| f.value))
-            / i64::try_from(figures.len()).unwrap_or(1).max(1);
+    let measure = |samples: &PodMetricsInfo| {
+        let value = total(samples.values().map(|f| f.value))
+            / i64::try_from(samples.len()).unwrap_or(1).max(1);
         Ok(Average {
             ratio: value as f64 / target as f64,
             utilization: 0,
             value,
         })
     };
-    propose(situation, figures, is_cpu, &measure, &|_| target)
+    propose(calculator, samples, is_cpu, &measure, &|_| target)
 }
 
 /// The replicas that bring a value that belongs to all pods together to a target.
-pub(super) fn by_value(situation: &Situation, value: i64, target: i64) -> Result<i32, String> {
+pub(super) fn by_value(
+    calculator: &ReplicaCalculator,
+    value: i64,
+    target: i64,
+) -> Result<i32, String> {
     let ratio = value as f64 / target as f64;
-    if situation.replicas == 0 {
+    if calculator.replicas == 0 {
         return Ok(rounded_up(ratio));
     }
-    if situation.tolerances.allow(ratio) {
-        return Ok(situation.replicas);
+    if calculator.tolerances.allow(ratio) {
+        return Ok(calculator.replicas);
     }
-    if situation.pods.is_empty() {
+    if calculator.pods.is_empty() {
         return Err(format!("unable to calculate ready pods: {NO_PODS}"));
     }
     let ready = |pod: &&Arc<Pod>| phase(pod) == "Running" && is_ready(pod);
-    let ready = situation.pods.iter().filter(ready).count();
+    let ready = calculator.pods.iter().filter(ready).count();
     Ok(rounded_up(ratio * ready as f64))
 }
 
 /// The replicas among which a value is shared out so that each has the target, and what each has now. `running` is how many there
 /// are.
-pub(super) fn by_share(situation: &Situation, running: i32, value: i64, target: i64) -> (i32, i64) {
+pub(super) fn by_share(
+    calculator: &ReplicaCalculator,
+    running: i32,
+    value: i64,
+    target: i64,
+) -> (i32, i64) {
     let ratio = value as f64 / (target as f64 * f64::from(running));
-    let replicas = match situation.tolerances.allow(ratio) {
+    let replicas = match calculator.tolerances.allow(ratio) {
         true => running,
         false => rounded_up(value as f64 / target as f64),
     };
@@ -145,39 +155,39 @@ fn rounded_up(replicas: f64) -> i32 {
 }
 
 fn propose(
-    situation: &Situation,
-    mut figures: Figures,
+    calculator: &ReplicaCalculator,
+    mut samples: PodMetricsInfo,
     is_cpu: bool,
-    measure: &dyn Fn(&Figures) -> Result<Average, String>,
+    measure: &dyn Fn(&PodMetricsInfo) -> Result<Average, String>,
     assumed: &dyn Fn(&str) -> i64,
 ) -> Result<(i32, Average), String> {
-    if situation.pods.is_empty() {
+    if calculator.pods.is_empty() {
         return Err(NO_PODS.to_owned());
     }
-    let groups = group(situation, &figures, is_cpu);
-    figures.retain(|pod, _| {
+    let groups = group(calculator, &samples, is_cpu);
+    samples.retain(|pod, _| {
         !groups.ignored.contains(pod.as_str()) && !groups.unready.contains(pod.as_str())
     });
-    if figures.is_empty() {
+    if samples.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
-    let average = measure(&figures)?;
-    let (replicas, ratio) = (situation.replicas, average.ratio);
+    let average = measure(&samples)?;
+    let (replicas, ratio) = (calculator.replicas, average.ratio);
     let more = ratio > 1.0;
     let counts_unready = more && !groups.unready.is_empty();
     if !counts_unready && groups.missing.is_empty() {
-        return Ok(match situation.tolerances.allow(ratio) {
+        return Ok(match calculator.tolerances.allow(ratio) {
             true => (replicas, average),
             false => (rounded_up(ratio * f64::from(groups.ready)), average),
         });
     }
     let mut assume = |pod: &str, value: i64| {
-        let figure = Figure {
+        let sample = PodMetric {
             value,
-            at: situation.now,
+            at: calculator.now,
             window: SignedDuration::ZERO,
         };
-        figures.insert(pod.to_owned(), figure);
+        samples.insert(pod.to_owned(), sample);
     };
     for pod in groups.missing.iter().filter(|_| ratio != 1.0) {
         assume(pod, if more { 0 } else { assumed(pod) });
@@ -185,27 +195,31 @@ fn propose(
     for pod in groups.unready.iter().filter(|_| counts_unready) {
         assume(pod, 0);
     }
-    let with_all = measure(&figures)?.ratio;
+    let with_all = measure(&samples)?.ratio;
     let turned = (ratio < 1.0 && with_all > 1.0) || (more && with_all < 1.0);
-    if situation.tolerances.allow(with_all) || turned {
+    if calculator.tolerances.allow(with_all) || turned {
         return Ok((replicas, average));
     }
-    let wanted = rounded_up(with_all * figures.len() as f64);
+    let wanted = rounded_up(with_all * samples.len() as f64);
     // More pods that count must not turn the decision around either.
     let turned = (with_all < 1.0 && wanted > replicas) || (with_all > 1.0 && wanted < replicas);
     Ok((if turned { replicas } else { wanted }, average))
 }
 
-fn group<'a>(situation: &Situation<'a>, figures: &Figures, is_cpu: bool) -> Groups<'a> {
+fn group<'a>(
+    calculator: &ReplicaCalculator<'a>,
+    samples: &PodMetricsInfo,
+    is_cpu: bool,
+) -> Groups<'a> {
     let mut groups = Groups::default();
-    for pod in situation.pods {
+    for pod in calculator.pods {
         let name = pod.name();
         if pod.is_deleting() || phase(pod) == "Failed" {
             groups.ignored.insert(name);
         } else if phase(pod) == "Pending" {
             groups.unready.insert(name);
-        } else if let Some(figure) = figures.get(name) {
-            if is_cpu && !says_something(situation, pod, figure) {
+        } else if let Some(sample) = samples.get(name) {
+            if is_cpu && !is_sample_valid(calculator, pod, sample) {
                 groups.unready.insert(name);
             } else {
                 groups.ready += 1;
@@ -218,17 +232,17 @@ fn group<'a>(situation: &Situation<'a>, figures: &Figures, is_cpu: bool) -> Grou
 }
 
 /// Whether a pod's processor use is that of its work, and not of its start.
-fn says_something(situation: &Situation, pod: &Pod, figure: &Figure) -> bool {
+fn is_sample_valid(calculator: &ReplicaCalculator, pod: &Pod, sample: &PodMetric) -> bool {
     let started = pod.status.as_ref().and_then(|s| s.start_time.as_ref());
     let (Some(ready), Some(started)) = (condition(pod, "Ready"), started) else {
         return false;
     };
     let changed = ready.last_transition_time.as_ref();
     let changed = changed.map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-    if situation.now.duration_since(started.0) < situation.cpu_initialization {
-        return ready.status != "False" && figure.at.duration_since(changed) >= figure.window;
+    if calculator.now.duration_since(started.0) < calculator.cpu_initialization {
+        return ready.status != "False" && sample.at.duration_since(changed) >= sample.window;
     }
-    ready.status != "False" || changed.duration_since(started.0) >= situation.initial_readiness
+    ready.status != "False" || changed.duration_since(started.0) >= calculator.initial_readiness
 }
 
 /// What others measured or asked for may be as large as a number can be.
@@ -237,13 +251,13 @@ pub(super) fn total(values: impl IntoIterator<Item = i64>) -> i64 {
 }
 
 fn utilization(
-    figures: &Figures,
+    samples: &PodMetricsInfo,
     requests: &BTreeMap<&str, i64>,
     target: i32,
 ) -> Result<Average, String> {
-    let known = figures.iter().filter_map(|(pod, figure)| {
+    let known = samples.iter().filter_map(|(pod, sample)| {
         let request = requests.get(pod.as_str())?;
-        Some((figure.value, *request))
+        Some((sample.value, *request))
     });
     let known: Vec<(i64, i64)> = known.collect();
     let used = total(known.iter().map(|(used, _)| *used));
@@ -273,9 +287,6 @@ fn requests<'a>(
 }
 
 fn request(pod: &Pod, container: &str, resource: &str) -> Result<i64, String> {
-    let milli = |quantity: &k8s_openapi::apimachinery::pkg::api::resource::Quantity| {
-        Quantity::parse(&quantity.0).map_or(0, Quantity::milli_value)
-    };
     let Some(spec) = &pod.spec else {
         return Ok(0);
     };
@@ -285,8 +296,11 @@ fn request(pod: &Pod, container: &str, resource: &str) -> Result<i64, String> {
     {
         return Ok(milli(request));
     }
-    let is_sidecar = |c: &&Container| c.restart_policy.as_deref() == Some("Always");
-    let sidecars = spec.init_containers.iter().flatten().filter(is_sidecar);
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|c| is_sidecar(c));
     let all = spec.containers.iter().chain(sidecars);
     let meant: Vec<&Container> = all
         .filter(|c| container.is_empty() || c.name == container)

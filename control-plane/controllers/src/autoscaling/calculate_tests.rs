@@ -24,20 +24,20 @@ fn pod(name: usize, state: &str) -> Arc<Pod> {
     Arc::new(serde_json::from_value(pod).expect("a pod"))
 }
 
-fn figures(values: &[i64]) -> Figures {
-    let figure = |value: &i64| Figure {
+fn samples(values: &[i64]) -> PodMetricsInfo {
+    let sample = |value: &i64| PodMetric {
         value: *value,
         at: now(),
         window: SignedDuration::from_secs(60),
     };
     let named = values.iter().enumerate();
     named
-        .map(|(name, value)| (name.to_string(), figure(value)))
+        .map(|(name, value)| (name.to_string(), sample(value)))
         .collect()
 }
 
-fn situation(pods: &[Arc<Pod>], replicas: i32) -> Situation<'_> {
-    Situation {
+fn calculator(pods: &[Arc<Pod>], replicas: i32) -> ReplicaCalculator<'_> {
+    ReplicaCalculator {
         pods,
         replicas,
         tolerances: Tolerances { down: 0.1, up: 0.1 },
@@ -83,8 +83,8 @@ fn replicas_follow_the_share_of_what_is_asked_for() {
             .collect();
         let replicas = i32::try_from(pods.len()).expect("few");
         let found = by_utilization(
-            &situation(&all, replicas),
-            figures(values),
+            &calculator(&all, replicas),
+            samples(values),
             "cpu",
             "",
             target,
@@ -113,7 +113,7 @@ fn replicas_follow_an_average() {
             .map(|(i, state)| pod(i, state))
             .collect();
         let replicas = i32::try_from(pods.len()).expect("few");
-        let found = by_average(&situation(&all, replicas), figures(values), false, target);
+        let found = by_average(&calculator(&all, replicas), samples(values), false, target);
         let found = found.map(|(replicas, average)| (replicas, average.value));
         assert_eq!(found, Ok(expect), "{pods:?} {values:?}");
     }
@@ -133,7 +133,7 @@ fn replicas_follow_a_value_of_all() {
         (0, 25_000, 3),
     ] {
         assert_eq!(
-            by_value(&situation(&pods, replicas), value, 10_000),
+            by_value(&calculator(&pods, replicas), value, 10_000),
             Ok(expect),
             "{value}"
         );
@@ -144,7 +144,7 @@ fn replicas_follow_a_value_of_all() {
         (2, i64::MAX, (i32::MAX, i64::MAX / 2 + 1)),
     ] {
         assert_eq!(
-            by_share(&situation(&pods, 3), running, value, 3_000),
+            by_share(&calculator(&pods, 3), running, value, 3_000),
             expect,
             "{value}"
         );
@@ -185,8 +185,8 @@ fn what_is_missing_is_named() {
         (&ready, "cpu", "d", &[1], "container d not found in Pod 0"),
     ] {
         let found = by_utilization(
-            &situation(pods, 1),
-            figures(values),
+            &calculator(pods, 1),
+            samples(values),
             resource,
             container,
             50,
@@ -203,10 +203,10 @@ fn a_start_is_no_work() {
             {"type": "Ready", "status": ready, "lastTransitionTime": since}]}});
         serde_json::from_value::<Pod>(pod).expect("a pod")
     };
-    let situation = situation(&[], 1);
-    let figure = &figures(&[1])["0"];
+    let calculator = calculator(&[], 1);
+    let sample = &samples(&[1])["0"];
     for (start, ready, since, expect) in [
-        // Ready for longer than the window of its figures, or not.
+        // Ready for longer than the window of its samples, or not.
         ("2026-01-01T11:58:00Z", "True", "2026-01-01T11:58:30Z", true),
         (
             "2026-01-01T11:58:00Z",
@@ -237,7 +237,7 @@ fn a_start_is_no_work() {
     ] {
         let pod = started(start, ready, since);
         assert_eq!(
-            says_something(&situation, &pod, figure),
+            is_sample_valid(&calculator, &pod, sample),
             expect,
             "{start} {ready} {since}"
         );
@@ -262,10 +262,10 @@ fn a_pods_own_request_comes_before_those_of_its_containers() {
 fn the_largest_values_are_values() {
     let pods: Vec<_> = (0..3).map(|name| pod(name, "ready")).collect();
     for value in [i64::MAX, i64::MIN] {
-        let figures = || figures(&[value; 3]);
-        let situation = situation(&pods, 3);
-        let by_average = by_average(&situation, figures(), false, 1);
-        let by_share = by_utilization(&situation, figures(), "cpu", "", 50);
+        let samples = || samples(&[value; 3]);
+        let calculator = calculator(&pods, 3);
+        let by_average = by_average(&calculator, samples(), false, 1);
+        let by_share = by_utilization(&calculator, samples(), "cpu", "", 50);
         for found in [by_average, by_share] {
             let (replicas, _) = found.expect("a number of replicas");
             assert_eq!(replicas > 3, value > 0, "{replicas}");

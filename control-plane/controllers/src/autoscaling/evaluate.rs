@@ -9,7 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use super::calculate::{Situation, by_average, by_share, by_utilization, by_value};
+use super::calculate::{ReplicaCalculator, by_average, by_share, by_utilization, by_value};
 use super::sources::Sources;
 use super::target::Kinds;
 
@@ -32,54 +32,58 @@ pub(super) struct Failure {
     pub(super) summary: String,
 }
 
-/// What metrics are judged by.
+/// What metrics are evaluated with.
 pub(super) struct Evaluation<'a> {
     pub(super) sources: Sources<'a>,
     pub(super) kinds: &'a Kinds,
-    pub(super) situation: Situation<'a>,
+    pub(super) calculator: ReplicaCalculator<'a>,
     /// The selector of the target's pods.
     pub(super) selector: &'a str,
     /// Replicas that there are.
     pub(super) running: i32,
 }
 
-type Judged = Result<Proposal, String>;
+type Evaluated = Result<Proposal, String>;
 
 impl Evaluation<'_> {
     pub(super) async fn of(&self, spec: &MetricSpec) -> Result<Proposal, Failure> {
-        let (judged, reason, metric) = match spec.type_.as_str() {
+        let (evaluated, reason, metric) = match spec.type_.as_str() {
             "Object" => {
-                let judged = match &spec.object {
+                let evaluated = match &spec.object {
                     Some(source) => self.object(source).await,
                     None => Err(missing("object")),
                 };
-                (judged, "FailedGetObjectMetric", "object metric".to_owned())
+                (
+                    evaluated,
+                    "FailedGetObjectMetric",
+                    "object metric".to_owned(),
+                )
             }
             "Pods" => {
-                let judged = match &spec.pods {
+                let evaluated = match &spec.pods {
                     Some(source) => self.pods(source).await,
                     None => Err(missing("pods")),
                 };
-                (judged, "FailedGetPodsMetric", "pods metric".to_owned())
+                (evaluated, "FailedGetPodsMetric", "pods metric".to_owned())
             }
             "Resource" => {
                 let source = spec.resource.clone().unwrap_or_default();
-                let judged = self.resource(&source.name, None, &source.target).await;
+                let evaluated = self.resource(&source.name, None, &source.target).await;
                 let metric = format!("{} resource metric", source.name);
-                (judged, "FailedGetResourceMetric", metric)
+                (evaluated, "FailedGetResourceMetric", metric)
             }
             "ContainerResource" => {
                 let source = spec.container_resource.clone().unwrap_or_default();
                 let container = Some(source.container.as_str());
-                let judged = self.resource(&source.name, container, &source.target).await;
+                let evaluated = self.resource(&source.name, container, &source.target).await;
                 let metric = format!("{} container metric", source.container);
-                (judged, "FailedGetContainerResourceMetric", metric)
+                (evaluated, "FailedGetContainerResourceMetric", metric)
             }
             "External" => {
                 let source = spec.external.clone().unwrap_or_default();
-                let judged = self.external(&source).await;
+                let evaluated = self.external(&source).await;
                 let metric = format!("{} external metric", source.metric.name);
-                (judged, "FailedGetExternalMetric", metric)
+                (evaluated, "FailedGetExternalMetric", metric)
             }
             other => {
                 let why = format!(
@@ -93,7 +97,7 @@ impl Evaluation<'_> {
                 });
             }
         };
-        judged.map_err(|why| Failure {
+        evaluated.map_err(|why| Failure {
             reason,
             summary: format!("failed to get {metric} value: {why}"),
             why,
@@ -106,16 +110,16 @@ impl Evaluation<'_> {
         resource: &str,
         container: Option<&str>,
         target: &MetricTarget,
-    ) -> Judged {
+    ) -> Evaluated {
         let name = container.unwrap_or_default();
-        let figures = self.sources.resource(resource, self.selector, name).await;
-        let figures =
-            figures.map_err(|why| format!("unable to get metrics for resource {resource}: {why}"));
+        let samples = self.sources.resource(resource, self.selector, name).await;
+        let samples =
+            samples.map_err(|why| format!("unable to get metrics for resource {resource}: {why}"));
         let (replicas, current, metric) = if let Some(wanted) = &target.average_value {
             let context = |why| format!("failed to get {resource} usage: {why}");
             let wanted = milli(wanted);
             let is_cpu = resource == "cpu";
-            let found = figures.and_then(|f| by_average(&self.situation, f, is_cpu, wanted));
+            let found = samples.and_then(|f| by_average(&self.calculator, f, is_cpu, wanted));
             let (replicas, average) = found.map_err(context)?;
             let current = MetricValueStatus {
                 average_value: Some(amount(resource, average.value)),
@@ -125,7 +129,7 @@ impl Evaluation<'_> {
         } else if let Some(wanted) = target.average_utilization {
             let context = |why| format!("failed to get {resource} utilization: {why}");
             let found =
-                figures.and_then(|f| by_utilization(&self.situation, f, resource, name, wanted));
+                samples.and_then(|f| by_utilization(&self.calculator, f, resource, name, wanted));
             let (replicas, average) = found.map_err(context)?;
             let current = MetricValueStatus {
                 average_utilization: Some(average.utilization),
@@ -167,13 +171,13 @@ impl Evaluation<'_> {
         })
     }
 
-    async fn pods(&self, source: &PodsMetricSource) -> Judged {
+    async fn pods(&self, source: &PodsMetricSource) -> Evaluated {
         let name = &source.metric.name;
         let selector = selector(source.metric.selector.as_ref())?;
-        let figures = self.sources.pods(name, self.selector, &selector).await;
-        let figures = figures.map_err(|why| format!("unable to get metric {name}: {why}"))?;
+        let samples = self.sources.pods(name, self.selector, &selector).await;
+        let samples = samples.map_err(|why| format!("unable to get metric {name}: {why}"))?;
         let target = source.target.average_value.as_ref().map_or(0, milli);
-        let (replicas, average) = by_average(&self.situation, figures, false, target)?;
+        let (replicas, average) = by_average(&self.calculator, samples, false, target)?;
         let status = PodsMetricStatus {
             current: average_value(average.value),
             metric: source.metric.clone(),
@@ -189,7 +193,7 @@ impl Evaluation<'_> {
         })
     }
 
-    async fn object(&self, source: &ObjectMetricSource) -> Judged {
+    async fn object(&self, source: &ObjectMetricSource) -> Evaluated {
         let (name, object) = (&source.metric.name, &source.described_object);
         let selector = selector(source.metric.selector.as_ref())?;
         let found = self
@@ -205,13 +209,13 @@ impl Evaluation<'_> {
         let (replicas, current, metric) = match (target.type_.as_str(), &target.value, &target.average_value) {
             ("Value", Some(wanted), _) => {
                 let found = found.map_err(context)?;
-                let replicas = by_value(&self.situation, found, milli(wanted))?;
+                let replicas = by_value(&self.calculator, found, milli(wanted))?;
                 (replicas, value(found), format!("{} metric {name}", object.kind))
             }
             ("AverageValue", _, Some(wanted)) => {
                 let context = |why| format!("failed to get {name} object metric: {}", context(why));
                 let found = found.map_err(context)?;
-                let (replicas, share) = by_share(&self.situation, self.running, found, milli(wanted));
+                let (replicas, share) = by_share(&self.calculator, self.running, found, milli(wanted));
                 (replicas, average_value(share), external_name(&source.metric))
             }
             _ => return Err("invalid object metric source: neither a value target nor an average value target was set".into()),
@@ -232,7 +236,7 @@ impl Evaluation<'_> {
         })
     }
 
-    async fn external(&self, source: &ExternalMetricSource) -> Judged {
+    async fn external(&self, source: &ExternalMetricSource) -> Evaluated {
         let name = &source.metric.name;
         let selector = selector(source.metric.selector.as_ref())?;
         let found = self.sources.external(name, &selector).await;
@@ -246,12 +250,12 @@ impl Evaluation<'_> {
         let (replicas, current) = if let Some(wanted) = &target.average_value {
             let found =
                 found.map_err(|why| format!("failed to get {name} external metric: {why}"))?;
-            let (replicas, share) = by_share(&self.situation, self.running, found, milli(wanted));
+            let (replicas, share) = by_share(&self.calculator, self.running, found, milli(wanted));
             (replicas, average_value(share))
         } else if let Some(wanted) = &target.value {
             let context = |why| format!("failed to get external metric {name}: {why}");
             let found = found.map_err(context)?;
-            let replicas = by_value(&self.situation, found, milli(wanted)).map_err(context)?;
+            let replicas = by_value(&self.calculator, found, milli(wanted)).map_err(context)?;
             (replicas, value(found))
         } else {
             return Err("invalid external metric source: neither a value target nor an average value target was set".into());

@@ -4,7 +4,7 @@ use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// Without a behavior of its own an autoscaler may double at once, and always go up to this.
-const ALWAYS_UP_TO: i32 = 4;
+const SCALE_UP_LIMIT_MINIMUM: i32 = 4;
 
 /// A number of replicas, or of their change, at a moment.
 type Event = (i32, Timestamp);
@@ -29,21 +29,25 @@ pub(super) struct Bounds<'a> {
 }
 
 /// A reason and its sentence, as a condition shows them.
-pub(super) type Why = (&'static str, &'static str);
+pub(super) type ConditionReason = (&'static str, &'static str);
 
 /// What remains of a recommendation.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
     /// About the past.
-    pub(super) stabilized: Why,
+    pub(super) stabilized: ConditionReason,
     /// About limits; whether they hold the autoscaler back.
-    pub(super) limited: (bool, Why),
+    pub(super) limited: (bool, ConditionReason),
 }
 
-impl Held {
+impl NormalizedReplicas {
     /// What the past leaves of a recommendation, and then the limits, each with the reason that it would have to change it.
-    fn new(recommended: i32, (stable, held_back): (i32, Why), (replicas, why): (i32, Why)) -> Self {
+    fn new(
+        recommended: i32,
+        (stable, held_back): (i32, ConditionReason),
+        (replicas, why): (i32, ConditionReason),
+    ) -> Self {
         let is_ready = stable == recommended;
         Self {
             replicas,
@@ -53,32 +57,32 @@ impl Held {
     }
 }
 
-const UP_STABILIZED: Why = (
+const UP_STABILIZED: ConditionReason = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const DOWN_STABILIZED: Why = (
+const DOWN_STABILIZED: ConditionReason = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
-const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
-const WITHIN: Why = (
+const READY: ConditionReason = ("ReadyForNewScale", "recommended size matches current size");
+const WITHIN_RANGE: ConditionReason = (
     "DesiredWithinRange",
     "the desired count is within the acceptable range",
 );
-const TOO_FAST_UP: Why = (
+const TOO_FAST_UP: ConditionReason = (
     "ScaleUpLimit",
     "the desired replica count is increasing faster than the maximum scale rate",
 );
-const TOO_FAST_DOWN: Why = (
+const TOO_FAST_DOWN: ConditionReason = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const TOO_MANY: Why = (
+const TOO_MANY: ConditionReason = (
     "TooManyReplicas",
     "the desired replica count is more than the maximum replica count",
 );
-const TOO_FEW: Why = (
+const TOO_FEW: ConditionReason = (
     "TooFewReplicas",
     "the desired replica count is less than the minimum replica count",
 );
@@ -98,7 +102,7 @@ impl History {
         recommended: i32,
         bounds: Bounds,
         now: Timestamp,
-    ) -> Held {
+    ) -> NormalizedReplicas {
         match bounds.behavior {
             None => self.hold_plainly(current, recommended, bounds, now),
             Some(behavior) => self.hold_by(behavior, current, recommended, bounds, now),
@@ -111,13 +115,13 @@ impl History {
         recommended: i32,
         bounds: Bounds,
         now: Timestamp,
-    ) -> Held {
+    ) -> NormalizedReplicas {
         let since = now - bounds.down_window;
         self.recommended.retain(|(_, at)| *at >= since);
         let highest = self.recommended.iter().map(|(replicas, _)| *replicas).max();
         let stable = highest.unwrap_or(recommended).max(recommended);
         self.recommended.push((recommended, now));
-        let fastest = current.saturating_mul(2).max(ALWAYS_UP_TO);
+        let fastest = current.saturating_mul(2).max(SCALE_UP_LIMIT_MINIMUM);
         let (most, why) = match bounds.max > fastest {
             true => (fastest, TOO_FAST_UP),
             false => (bounds.max, TOO_MANY),
@@ -125,9 +129,9 @@ impl History {
         let limited = match stable {
             stable if stable < bounds.min => (bounds.min, TOO_FEW),
             stable if stable > most => (most, why),
-            stable => (stable, WITHIN),
+            stable => (stable, WITHIN_RANGE),
         };
-        Held::new(recommended, (stable, DOWN_STABILIZED), limited)
+        NormalizedReplicas::new(recommended, (stable, DOWN_STABILIZED), limited)
     }
 
     fn hold_by(
@@ -137,7 +141,7 @@ impl History {
         recommended: i32,
         bounds: Bounds,
         now: Timestamp,
-    ) -> Held {
+    ) -> NormalizedReplicas {
         let window = |rules: &Option<HPAScalingRules>, otherwise: SignedDuration| {
             let seconds = rules.as_ref().and_then(|r| r.stabilization_window_seconds);
             seconds.map_or(otherwise, |s| SignedDuration::from_secs(s.into()))
@@ -162,7 +166,7 @@ impl History {
             false => DOWN_STABILIZED,
         };
         let limited = self.at_most_so_fast(behavior, current, stable, bounds, now);
-        Held::new(recommended, (stable, held_back), limited)
+        NormalizedReplicas::new(recommended, (stable, held_back), limited)
     }
 
     fn at_most_so_fast(
@@ -172,7 +176,7 @@ impl History {
         wanted: i32,
         bounds: Bounds,
         now: Timestamp,
-    ) -> (i32, Why) {
+    ) -> (i32, ConditionReason) {
         if wanted > current {
             let fastest = self.limit(behavior.scale_up.as_ref(), current, 1, now);
             let fastest = fastest.max(current);
@@ -194,7 +198,7 @@ impl History {
                 return (least, why);
             }
         }
-        (wanted, WITHIN)
+        (wanted, WITHIN_RANGE)
     }
 
     /// How far the policies let the replicas go just now, upwards (1) or downwards (-1).

@@ -1,5 +1,5 @@
 //! Where metrics come from: three APIs, of which `metrics.k8s.io` is always there and the others are offered by whoever installs
-//! an adapter. Errors are told in the words of Kubernetes' clients.
+//! an adapter. Errors use the words of Kubernetes' clients.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::calculate::{Figure, Figures};
+use super::calculate::{PodMetric, PodMetricsInfo};
 use super::target::Kinds;
 
 const RESOURCES: &str = "/apis/metrics.k8s.io/v1beta1";
@@ -21,12 +21,12 @@ const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
 /// Versions of the custom metrics API that are understood.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
 /// What a custom metric was measured over that does not say so.
-const USUAL_WINDOW: SignedDuration = SignedDuration::from_secs(60);
+const DEFAULT_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct PodMetrics {
-    metadata: Named,
+    metadata: NameOnly,
     timestamp: String,
     window: String,
     containers: Vec<Container>,
@@ -34,7 +34,7 @@ struct PodMetrics {
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Named {
+struct NameOnly {
     name: String,
 }
 
@@ -50,7 +50,7 @@ struct Container {
 #[serde(rename_all = "camelCase")]
 struct MetricValue {
     #[serde(default)]
-    described_object: Named,
+    described_object: NameOnly,
     #[serde(default)]
     timestamp: String,
     #[serde(default, alias = "window")]
@@ -72,7 +72,7 @@ impl Sources<'_> {
         resource: &str,
         selector: &str,
         container: &str,
-    ) -> Result<Figures, String> {
+    ) -> Result<PodMetricsInfo, String> {
         let namespace = self.namespace;
         let query = query(&[("labelSelector", selector)]);
         let path = format!("{RESOURCES}/namespaces/{namespace}/pods{query}");
@@ -82,16 +82,16 @@ impl Sources<'_> {
         if items.is_empty() {
             return Err("no metrics returned from resource metrics API".into());
         }
-        let figures = items.into_iter().filter_map(|pod| {
+        let samples = items.into_iter().filter_map(|pod| {
             let value = used(&pod.containers, resource, container)?;
-            let figure = Figure {
+            let sample = PodMetric {
                 value,
                 at: parse_time(&pod.timestamp).unwrap_or_default(),
                 window: pod.window.parse().unwrap_or_default(),
             };
-            Some((pod.metadata.name, figure))
+            Some((pod.metadata.name, sample))
         });
-        Ok(figures.collect())
+        Ok(samples.collect())
     }
 
     /// A metric of each pod.
@@ -100,23 +100,23 @@ impl Sources<'_> {
         metric: &str,
         selector: &str,
         metric_selector: &LabelSelector,
-    ) -> Result<Figures, String> {
+    ) -> Result<PodMetricsInfo, String> {
         let items = self
             .custom("pods/*", metric, selector, metric_selector)
             .await?;
         if items.is_empty() {
             return Err("no metrics returned from custom metrics API".into());
         }
-        let figures = items.into_iter().map(|item| {
+        let samples = items.into_iter().map(|item| {
             let window = item.window_seconds.map(SignedDuration::from_secs);
-            let figure = Figure {
+            let sample = PodMetric {
                 value: milli(&item.value),
                 at: parse_time(&item.timestamp).unwrap_or_default(),
-                window: window.unwrap_or(USUAL_WINDOW),
+                window: window.unwrap_or(DEFAULT_WINDOW),
             };
-            (item.described_object.name, figure)
+            (item.described_object.name, sample)
         });
-        Ok(figures.collect())
+        Ok(samples.collect())
     }
 
     /// A metric of one object, in thousandths.
@@ -130,7 +130,7 @@ impl Sources<'_> {
         let version = object.api_version.as_deref().unwrap_or_default();
         let group = version.split_once('/').map_or("", |(group, _)| group);
         // A namespace is its own place; another's name is not looked at.
-        let place = match (group, object.kind.as_str()) {
+        let object_path = match (group, object.kind.as_str()) {
             ("", "Namespace") => "metrics".to_owned(),
             (group, kind) => {
                 let found = kinds.find(self.client, group, kind).await;
@@ -142,7 +142,9 @@ impl Sources<'_> {
                 format!("{}/{}", found.map_err(unknown)?.name(), object.name)
             }
         };
-        let items = self.custom(&place, metric, "", metric_selector).await?;
+        let items = self
+            .custom(&object_path, metric, "", metric_selector)
+            .await?;
         match &items[..] {
             [item] => Ok(milli(&item.value)),
             items => Err(format!(
@@ -171,7 +173,7 @@ impl Sources<'_> {
 
     async fn custom(
         &self,
-        place: &str,
+        object_path: &str,
         metric: &str,
         selector: &str,
         metric_selector: &LabelSelector,
@@ -183,8 +185,9 @@ impl Sources<'_> {
             ("metricLabelSelector", &metric_selector.to_string()),
         ]);
         let namespace = self.namespace;
-        let path =
-            format!("/apis/{CUSTOM}/{version}/namespaces/{namespace}/{place}/{metric}{query}");
+        let path = format!(
+            "/apis/{CUSTOM}/{version}/namespaces/{namespace}/{object_path}/{metric}{query}"
+        );
         let found = list::<MetricValue>(self.client, path).await;
         found.map_err(error)
     }

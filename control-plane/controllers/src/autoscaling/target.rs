@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::resources::{ApiResource, Discovered, discover_group};
 
 /// How long it is believed that the API serves what it did. Kinds that are not known are looked for at once.
-const BELIEVED: Duration = Duration::from_secs(30);
+const DISCOVERY_TTL: Duration = Duration::from_secs(30);
 /// Times that a number is written that others write as well.
 const ATTEMPTS: usize = 5;
 
@@ -36,7 +36,7 @@ impl Kinds {
             all.find(|resource| resource.kind == kind).cloned()
         };
         let known = self.0.lock().get(group).cloned();
-        let fresh = known.filter(|(since, _)| since.elapsed() < BELIEVED);
+        let fresh = known.filter(|(since, _)| since.elapsed() < DISCOVERY_TTL);
         if let Some(found) = fresh.and_then(|(_, known)| named(&known)) {
             return Ok(found);
         }
@@ -123,7 +123,7 @@ impl Target {
                 Err(status) if is_conflict(&status) && attempts < ATTEMPTS => {
                     self.scale = get(client, &self.path).await?;
                 }
-                answer => return answer.map(drop),
+                result => return result.map(drop),
             }
         }
     }

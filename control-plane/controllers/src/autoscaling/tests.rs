@@ -25,9 +25,9 @@ fn failure() -> Result<Proposal, Failure> {
 
 #[test]
 fn the_metric_that_asks_for_most_counts() {
-    let check = |judged: Vec<_>, expect: Result<(i32, &str), &str>| {
-        let all = judged.len();
-        let (found, metrics) = most(judged, 3);
+    let check = |evaluated: Vec<_>, expect: Result<(i32, &str), &str>| {
+        let all = evaluated.len();
+        let (found, metrics) = most(evaluated, 3);
         let found = found.map_err(|failure| failure.summary);
         let expect = expect.map(|(replicas, metric)| (replicas, metric.to_owned()));
         assert_eq!(found, expect.map_err(str::to_owned));

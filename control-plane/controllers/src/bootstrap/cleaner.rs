@@ -47,7 +47,7 @@ impl Controller for Cleaner {
             }
             Expiry::At(_) | Expiry::Unreadable => {}
         }
-        // The token may have been prolonged since: only what was judged is deleted.
+        // The token may have been prolonged since: only the version that was checked is deleted.
         let options = DeleteOptions {
             uid: secret.metadata.uid.clone(),
             resource_version: secret.metadata.resource_version.clone(),

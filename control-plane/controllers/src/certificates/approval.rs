@@ -3,6 +3,8 @@
 //!
 //! Client and serving certificates are two rows with an identity each: Kubernetes' own controller may not approve serving
 //! certificates, and an administrator who wants that decision back takes the second one's role away.
+//!
+//! Upstream: `pkg/controller/certificates/approver`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
 use super::node_names::{Decision, Requester, Reservations, proven_key};
-use super::request::{Asked, check, is_self, node_name, read};
+use super::request::{ParsedCsr, check, is_self, node_name, read};
 use super::{KUBELET_CLIENT, KUBELET_SERVING, has_condition, is_issued};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
@@ -97,10 +99,10 @@ impl Controller for Approval {
         if signer != self.signer {
             return Ok(());
         }
-        let asked = read(&request)?;
+        let parsed = read(&request)?;
         if check(
             signer,
-            &asked,
+            &parsed,
             request.spec.usages.as_deref().unwrap_or_default(),
         )
         .is_err()
@@ -108,16 +110,16 @@ impl Controller for Approval {
             return Ok(());
         }
         if signer == KUBELET_SERVING {
-            return self.serving(&request, &asked).await;
+            return self.serving(&request, &parsed).await;
         }
-        let candidates = if is_self(&request, &asked) {
+        let candidates = if is_self(&request, &parsed) {
             vec![SELF_NODE, NODE]
         } else {
             vec![NODE]
         };
         for (subresource, message) in candidates {
             if may(&self.context.client, &request, subresource).await? {
-                return self.client(&request, &asked, message).await;
+                return self.client(&request, &parsed, message).await;
             }
         }
         Err(Error::NotReady(format!(
@@ -132,18 +134,18 @@ impl Approval {
     async fn client(
         &self,
         request: &CertificateSigningRequest,
-        asked: &Asked,
+        parsed: &ParsedCsr,
         message: &str,
     ) -> Outcome {
         let requester = Requester {
             key: proven_key(request),
-            renews: is_self(request, asked),
+            renews: is_self(request, parsed),
         };
         let mut groups = request.spec.groups.iter().flatten();
         if !requester.renews && !groups.any(|group| group == BOOTSTRAPPERS) {
             return self.approve(request, message).await;
         }
-        let name = node_name(asked).unwrap_or_default();
+        let name = node_name(parsed).unwrap_or_default();
         let node = self.nodes.get(&ObjectKey::new("", name));
         let now = Instant::now();
         let decision = self
@@ -169,17 +171,17 @@ impl Approval {
         }
     }
 
-    async fn serving(&self, request: &CertificateSigningRequest, asked: &Asked) -> Outcome {
-        if !is_self(request, asked) {
+    async fn serving(&self, request: &CertificateSigningRequest, parsed: &ParsedCsr) -> Outcome {
+        if !is_self(request, parsed) {
             return Ok(());
         }
-        let node = node_name(asked).and_then(|name| self.nodes.get(&ObjectKey::new("", name)));
+        let node = node_name(parsed).and_then(|name| self.nodes.get(&ObjectKey::new("", name)));
         match node {
-            Some(node) if names_are_of(&node, asked) => self.approve(request, SERVING).await,
+            Some(node) if names_are_of(&node, parsed) => self.approve(request, SERVING).await,
             // The node may post its addresses after it has asked.
             _ => Err(Error::NotReady(format!(
                 "{} does not have all the names asked for yet",
-                asked.common_name
+                parsed.common_name
             ))),
         }
     }
@@ -220,7 +222,7 @@ impl Approval {
 }
 
 /// Whether every name asked for is one of the node's addresses (or its name).
-fn names_are_of(node: &Node, asked: &Asked) -> bool {
+fn names_are_of(node: &Node, parsed: &ParsedCsr) -> bool {
     let addresses: Vec<&str> = node
         .status
         .iter()
@@ -234,11 +236,11 @@ fn names_are_of(node: &Node, asked: &Asked) -> bool {
             .iter()
             .any(|text| text.parse::<IpAddr>().is_ok_and(|known| known == *ip))
     };
-    asked
+    parsed
         .dns_names
         .iter()
         .all(|name| addresses.contains(&name.as_str()))
-        && asked.addresses.iter().all(has_address)
+        && parsed.addresses.iter().all(has_address)
 }
 
 /// Whether whoever asks may have such a certificate without a human's consent.
@@ -267,8 +269,8 @@ async fn may(
         },
         ..SubjectAccessReview::default()
     };
-    let answer = client.create(None, &review).await?;
-    Ok(answer.status.is_some_and(|status| status.allowed))
+    let result = client.create(None, &review).await?;
+    Ok(result.status.is_some_and(|status| status.allowed))
 }
 
 #[cfg(test)]
@@ -282,15 +284,15 @@ mod tests {
             {"type": "InternalIP", "address": "10.0.0.1"}, {"type": "Hostname", "address": "n1.local"}]}}))
         .expect("a node");
         let check = |dns: &[&str], ips: &[&str], expect| {
-            let asked = Asked {
+            let parsed = ParsedCsr {
                 dns_names: dns.iter().map(|d| (*d).to_owned()).collect(),
                 addresses: ips
                     .iter()
                     .map(|ip| ip.parse().expect("an address"))
                     .collect(),
-                ..Asked::default()
+                ..ParsedCsr::default()
             };
-            assert_eq!(names_are_of(&node, &asked), expect, "{asked:?}");
+            assert_eq!(names_are_of(&node, &parsed), expect, "{parsed:?}");
         };
         check(&["n1", "n1.local"], &["10.0.0.1"], true);
         check(&["kubernetes.default.svc"], &["10.0.0.1"], false);

@@ -15,7 +15,7 @@ const NODES_GROUP: &str = "system:nodes";
 
 /// Subject and names of a PKCS#10 request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Asked {
+pub(super) struct ParsedCsr {
     pub(super) common_name: String,
     pub(super) organizations: Vec<String>,
     pub(super) dns_names: Vec<String>,
@@ -25,7 +25,7 @@ pub(super) struct Asked {
 }
 
 /// Reads the request's PEM.
-pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<Asked> {
+pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
     let name = request.metadata.name.as_deref().unwrap_or_default();
     let invalid =
         |reason: String| Error::Certificate(format!("unable to parse csr \"{name}\": {reason}"));
@@ -34,37 +34,37 @@ pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<Asked> {
     if pem.label != "CERTIFICATE REQUEST" {
         return Err(invalid("PEM block type must be CERTIFICATE REQUEST".into()));
     }
-    let (_, parsed) =
+    let (_, csr) =
         X509CertificationRequest::from_der(&pem.contents).map_err(|e| invalid(e.to_string()))?;
-    let subject = &parsed.certification_request_info.subject;
+    let subject = &csr.certification_request_info.subject;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
         value.as_str().unwrap_or_default().to_owned()
     };
-    let mut asked = Asked {
+    let mut parsed = ParsedCsr {
         common_name: subject
             .iter_common_name()
             .next()
             .map(text)
             .unwrap_or_default(),
         organizations: subject.iter_organization().map(text).collect(),
-        ..Asked::default()
+        ..ParsedCsr::default()
     };
-    let extensions = parsed.requested_extensions().into_iter().flatten();
+    let extensions = csr.requested_extensions().into_iter().flatten();
     for extension in extensions {
         let ParsedExtension::SubjectAlternativeName(names) = extension else {
             continue;
         };
         for name in &names.general_names {
             match name {
-                GeneralName::DNSName(name) => asked.dns_names.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => asked.addresses.extend(address(bytes)),
-                GeneralName::RFC822Name(_) => asked.emails += 1,
-                GeneralName::URI(_) => asked.uris += 1,
+                GeneralName::DNSName(name) => parsed.dns_names.push((*name).to_owned()),
+                GeneralName::IPAddress(bytes) => parsed.addresses.extend(address(bytes)),
+                GeneralName::RFC822Name(_) => parsed.emails += 1,
+                GeneralName::URI(_) => parsed.uris += 1,
                 _ => {}
             }
         }
     }
-    Ok(asked)
+    Ok(parsed)
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -74,11 +74,11 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 /// Whether the signer may sign this at all; else why not.
-pub(super) fn check(signer: &str, asked: &Asked, usages: &[String]) -> Result<(), String> {
+pub(super) fn check(signer: &str, parsed: &ParsedCsr, usages: &[String]) -> Result<(), String> {
     match signer {
         API_CLIENT => check_client_usages(usages),
-        KUBELET_CLIENT => check_kubelet_client(asked, usages),
-        KUBELET_SERVING => check_kubelet_serving(asked, usages),
+        KUBELET_CLIENT => check_kubelet_client(parsed, usages),
+        KUBELET_SERVING => check_kubelet_serving(parsed, usages),
         _ => Err(format!("unrecognized signerName: \"{signer}\"")),
     }
 }
@@ -99,11 +99,11 @@ fn check_client_usages(usages: &[String]) -> Result<(), String> {
     }
 }
 
-fn check_subject(asked: &Asked) -> Result<(), String> {
-    if asked.organizations != [NODES_GROUP] {
+fn check_subject(parsed: &ParsedCsr) -> Result<(), String> {
+    if parsed.organizations != [NODES_GROUP] {
         return Err("subject organization is not system:nodes".into());
     }
-    if !asked.common_name.starts_with(NODE_PREFIX) {
+    if !parsed.common_name.starts_with(NODE_PREFIX) {
         return Err("subject common name does not begin with system:node: ".into());
     }
     Ok(())
@@ -123,13 +123,13 @@ fn check_usages(usages: &[String], purpose: &str) -> Result<(), String> {
     Err(format!("usages did not match [{}]", full.join(" ")))
 }
 
-fn check_kubelet_client(asked: &Asked, usages: &[String]) -> Result<(), String> {
-    check_subject(asked)?;
+fn check_kubelet_client(parsed: &ParsedCsr, usages: &[String]) -> Result<(), String> {
+    check_subject(parsed)?;
     let present = [
-        (!asked.dns_names.is_empty(), "DNS"),
-        (asked.emails > 0, "Email"),
-        (!asked.addresses.is_empty(), "IP"),
-        (asked.uris > 0, "URI"),
+        (!parsed.dns_names.is_empty(), "DNS"),
+        (parsed.emails > 0, "Email"),
+        (!parsed.addresses.is_empty(), "IP"),
+        (parsed.uris > 0, "URI"),
     ];
     if let Some((_, kind)) = present.iter().find(|(there, _)| *there) {
         return Err(format!("{kind} subjectAltNames are not allowed"));
@@ -137,31 +137,31 @@ fn check_kubelet_client(asked: &Asked, usages: &[String]) -> Result<(), String> 
     check_usages(usages, "client auth")
 }
 
-fn check_kubelet_serving(asked: &Asked, usages: &[String]) -> Result<(), String> {
-    check_subject(asked)?;
-    if asked.dns_names.is_empty() && asked.addresses.is_empty() {
+fn check_kubelet_serving(parsed: &ParsedCsr, usages: &[String]) -> Result<(), String> {
+    check_subject(parsed)?;
+    if parsed.dns_names.is_empty() && parsed.addresses.is_empty() {
         return Err("DNS or IP subjectAltName is required".into());
     }
-    if asked.emails > 0 {
+    if parsed.emails > 0 {
         return Err("Email subjectAltNames are not allowed".into());
     }
-    if asked.uris > 0 {
+    if parsed.uris > 0 {
         return Err("URI subjectAltNames are not allowed".into());
     }
     check_usages(usages, "server auth")
 }
 
 /// The node that the request is for.
-pub(super) fn node_name(asked: &Asked) -> Option<&str> {
-    asked
+pub(super) fn node_name(parsed: &ParsedCsr) -> Option<&str> {
+    parsed
         .common_name
         .strip_prefix(NODE_PREFIX)
         .filter(|name| !name.is_empty())
 }
 
 /// Whether who asks is who the certificate will be for.
-pub(super) fn is_self(request: &CertificateSigningRequest, asked: &Asked) -> bool {
-    request.spec.username.as_deref() == Some(asked.common_name.as_str())
+pub(super) fn is_self(request: &CertificateSigningRequest, parsed: &ParsedCsr) -> bool {
+    request.spec.username.as_deref() == Some(parsed.common_name.as_str())
 }
 
 #[cfg(test)]
@@ -170,13 +170,13 @@ mod tests {
 
     fn check_case(
         signer: &str,
-        change: impl FnOnce(&mut Asked, &mut Vec<String>),
+        change: impl FnOnce(&mut ParsedCsr, &mut Vec<String>),
         expect: Result<(), &str>,
     ) {
-        let mut asked = Asked {
+        let mut parsed = ParsedCsr {
             common_name: "system:node:n1".into(),
             organizations: vec![NODES_GROUP.into()],
-            ..Asked::default()
+            ..ParsedCsr::default()
         };
         let purpose = if signer == KUBELET_SERVING {
             "server auth"
@@ -184,9 +184,9 @@ mod tests {
             "client auth"
         };
         let mut usages = vec!["digital signature".to_owned(), purpose.to_owned()];
-        change(&mut asked, &mut usages);
+        change(&mut parsed, &mut usages);
         assert_eq!(
-            check(signer, &asked, &usages),
+            check(signer, &parsed, &usages),
             expect.map_err(str::to_owned)
         );
     }
@@ -205,8 +205,8 @@ mod tests {
             |_, usages| usages.push("server auth".into()),
             Err(why),
         );
-        let other = |asked: &mut Asked, _: &mut Vec<String>| {
-            asked.organizations.push("system:masters".into())
+        let other = |parsed: &mut ParsedCsr, _: &mut Vec<String>| {
+            parsed.organizations.push("system:masters".into())
         };
         check_case(
             KUBELET_CLIENT,
@@ -216,10 +216,11 @@ mod tests {
         let why = "subject common name does not begin with system:node: ";
         check_case(
             KUBELET_CLIENT,
-            |asked, _| asked.common_name = "admin".into(),
+            |parsed, _| parsed.common_name = "admin".into(),
             Err(why),
         );
-        let named = |asked: &mut Asked, _: &mut Vec<String>| asked.dns_names.push("n1".into());
+        let named =
+            |parsed: &mut ParsedCsr, _: &mut Vec<String>| parsed.dns_names.push("n1".into());
         check_case(
             KUBELET_CLIENT,
             named,

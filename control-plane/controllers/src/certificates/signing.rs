@@ -1,4 +1,6 @@
 //! Signs approved requests with the cluster's CA.
+//!
+//! Upstream: `pkg/controller/certificates/signer`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,20 +67,20 @@ impl Controller for Signing {
         {
             return Ok(());
         }
-        let asked = read(&request)?;
+        let parsed = read(&request)?;
         let usages = request.spec.usages.as_deref().unwrap_or_default();
         let mut changed = (*request).clone();
         let status = changed.status.get_or_insert_default();
         let now = self.context.now();
-        let refusal = match check(&request.spec.signer_name, &asked, usages) {
+        let rejection = match check(&request.spec.signer_name, &parsed, usages) {
             Err(message) => Some(message),
             // The certificate library keeps one value per attribute: better none than one with fewer groups.
-            Ok(()) if asked.organizations.len() > 1 => Some(
+            Ok(()) if parsed.organizations.len() > 1 => Some(
                 "requests with more than one subject organization are not supported".to_owned(),
             ),
             Ok(()) => None,
         };
-        match refusal {
+        match rejection {
             Some(message) => status
                 .conditions
                 .get_or_insert_default()
@@ -113,12 +115,12 @@ fn failure(message: String, now: Timestamp) -> CertificateSigningRequestConditio
 }
 
 fn lifetime(asked_seconds: Option<i32>, longest: Duration) -> Duration {
-    let asked =
+    let parsed =
         asked_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
-    asked.map_or(longest, |asked| asked.max(SHORTEST).min(longest))
+    parsed.map_or(longest, |parsed| parsed.max(SHORTEST).min(longest))
 }
 
-/// Subject, names and key are the request's; everything else is the signer's. Answers PEM.
+/// Subject, names and key are the request's; everything else is the signer's. Returns PEM.
 fn sign(
     authority: &SigningAuthority,
     request_pem: &str,
@@ -229,7 +231,7 @@ mod tests {
     #[test]
     fn lifetimes_stay_within_bounds() {
         let year = Duration::from_secs(365 * 24 * 3600);
-        let check = |asked, expect| assert_eq!(lifetime(asked, year).as_secs(), expect);
+        let check = |parsed, expect| assert_eq!(lifetime(parsed, year).as_secs(), expect);
         check(None, year.as_secs());
         check(Some(7200), 7200);
         check(Some(1), 600);

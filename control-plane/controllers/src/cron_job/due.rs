@@ -12,12 +12,12 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use crate::support::{Meta, owner_reference};
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed times than this are told of.
+/// More missed times than this are reported.
 const TOO_MANY_MISSED: i64 = 100;
 
 /// Why a due job is not started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum SkipReason {
     TooLate(Timestamp),
     StillActive,
 }
@@ -27,7 +27,7 @@ pub(super) enum Refusal {
 pub(super) enum Due {
     Nothing,
     Start { at: Timestamp, replace: bool },
-    Refused(Refusal),
+    Skipped(SkipReason),
 }
 
 /// What is due now, and when to look again.
@@ -41,7 +41,7 @@ pub(super) struct Decision {
 pub(super) fn decide(cron_job: &CronJob, schedule: &Schedule, now: Timestamp) -> Decision {
     let next = schedule.after(now);
     let (latest, missed) = latest_missed(cron_job, schedule, now);
-    let due = latest.map_or(Due::Nothing, |at| judge(cron_job, at, now));
+    let due = latest.map_or(Due::Nothing, |at| check_start(cron_job, at, now));
     let deadline = cron_job.spec.starting_deadline_seconds;
     Decision {
         due,
@@ -50,14 +50,14 @@ pub(super) fn decide(cron_job: &CronJob, schedule: &Schedule, now: Timestamp) ->
     }
 }
 
-fn judge(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
+fn check_start(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
     let spec = cron_job.spec.clone();
     let status = cron_job.status.clone().unwrap_or_default();
     let deadline = spec
         .starting_deadline_seconds
         .map(SignedDuration::from_secs);
     if deadline.is_some_and(|deadline| now.duration_since(at) > deadline) {
-        return Due::Refused(Refusal::TooLate(at));
+        return Due::Skipped(SkipReason::TooLate(at));
     }
     let active = status.active.unwrap_or_default();
     let name = job_name(cron_job, at);
@@ -67,7 +67,7 @@ fn judge(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
         return Due::Nothing;
     }
     match spec.concurrency_policy.as_deref() {
-        Some("Forbid") if !active.is_empty() => Due::Refused(Refusal::StillActive),
+        Some("Forbid") if !active.is_empty() => Due::Skipped(SkipReason::StillActive),
         Some("Replace") => Due::Start { at, replace: true },
         _ => Due::Start { at, replace: false },
     }
@@ -231,8 +231,8 @@ mod tests {
             Due::Start { at, replace } => {
                 format!("start {at}{}", if replace { " replacing" } else { "" })
             }
-            Due::Refused(Refusal::TooLate(at)) => format!("too late {at}"),
-            Due::Refused(Refusal::StillActive) => "still active".to_owned(),
+            Due::Skipped(SkipReason::TooLate(at)) => format!("too late {at}"),
+            Due::Skipped(SkipReason::StillActive) => "still active".to_owned(),
         };
         let next = decision.next.expect("there is always a next time");
         assert_eq!(format!("{text}, next {next}"), expect);

@@ -1,12 +1,13 @@
 //! Whether a node takes part in a daemon set, and how its pod is bound to it. Pure.
 
+use corev1_helpers::pod_matches_node;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
     Toleration,
 };
 
-use crate::support::{affinity_matches, node_name, taints, tolerates_all};
+use crate::support::{node_name, taints, tolerates_all};
 
 const NAME_FIELD: &str = "metadata.name";
 
@@ -32,7 +33,7 @@ pub(super) fn placement(set: &DaemonSet, node: &Node) -> Placement {
         .node_name
         .as_deref()
         .is_some_and(|wanted| !wanted.is_empty() && wanted != name);
-    if elsewhere || !affinity_matches(&spec, node) {
+    if elsewhere || !pod_matches_node(&spec, node) {
         return Placement::Avoid;
     }
     add_tolerations(&mut spec);

@@ -43,12 +43,12 @@ struct StaleDisruptions {
 /// When the pod's condition is out of date, if it has one that can be.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    let told = conditions.iter().find(|c| c.type_ == "DisruptionTarget")?;
-    let holds = told.status == "True" && told.reason.as_deref() != Some(BY_NODE);
+    let target = conditions.iter().find(|c| c.type_ == "DisruptionTarget")?;
+    let holds = target.status == "True" && target.reason.as_deref() != Some(BY_NODE);
     if !holds || pod.is_deleting() || is_terminal(pod) {
         return None;
     }
-    let since = told.last_transition_time.as_ref();
+    let since = target.last_transition_time.as_ref();
     Some(since.map_or(Timestamp::UNIX_EPOCH, |time| time.0) + TIMEOUT)
 }
 

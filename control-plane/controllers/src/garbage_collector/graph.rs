@@ -240,7 +240,7 @@ impl Graph {
         affected
     }
 
-    /// Takes the object off the owners that it had, but for those that it `keeps`.
+    /// Takes the object off the owners that it had, except for those that it `keeps`.
     fn unlink(&mut self, old: &Node, keeps: &[OwnerReference], affected: &mut BTreeSet<String>) {
         let keeps: HashSet<&str> = keeps.iter().map(|r| r.uid.as_str()).collect();
         for OwnerReference { uid, .. } in &old.owners {

@@ -83,7 +83,7 @@ pub(super) fn serves(resource: &ApiResource, object: &Identity) -> bool {
 #[error("the watch of {0} ended")]
 pub(super) struct WatchEnded(Arc<str>);
 
-/// Builds the graph anew and keeps it current.
+/// Rebuilds the graph and keeps it current.
 pub(super) async fn run(
     client: Client,
     observed: Arc<Observed>,
@@ -208,7 +208,9 @@ impl Monitors {
             .watch(&resource.group, &resource.plural)
         {
             Ok(events) => events.map(Some).chain(stream::iter([None])),
-            Err(status) => return tracing::debug!(resource = &*name, %status, "failed to watch"),
+            Err(status) => {
+                return tracing::debug!(resource = &*name, %status, "garbage collector failed to watch resource");
+            }
         };
         let (events, stop) = stream::abortable(events);
         let monitor = Monitor {
@@ -277,7 +279,7 @@ impl Monitors {
             Ok(metadata) if metadata.uid.is_empty() => return,
             Ok(metadata) => metadata,
             Err(error) => {
-                return tracing::error!(resource = name, %error, "failed to decode metadata");
+                return tracing::error!(resource = name, %error, "garbage collector failed to decode metadata");
             }
         };
         let key = ObjectKey::new(&metadata.namespace, &metadata.name);

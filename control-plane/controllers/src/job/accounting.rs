@@ -55,7 +55,7 @@ impl JobController {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Names the pods that have ended in the status. Answers them, and whether these are all.
+    /// Names the pods that have ended in the status. Returns them, and whether these are all.
     fn list_uncounted(&self, sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
         let mut released = Vec::new();
         let completions = completions(&sync.job).unwrap_or(0);
@@ -102,7 +102,7 @@ impl JobController {
             } else if (has_failed || ending)
                 && !failed.contains(&uid)
                 && (!indexed || index.is_some())
-                && policy::judge(policy.as_ref(), pod).counts
+                && policy::match_policy(policy.as_ref(), pod).counts
             {
                 failed.push(uid);
             }
@@ -130,10 +130,10 @@ impl JobController {
         pods: &[Arc<Pod>],
         tracked: &mut BTreeSet<String>,
     ) -> Option<Error> {
-        let answers = join_all(pods.iter().map(|pod| self.remove_finalizer(pod))).await;
+        let results = join_all(pods.iter().map(|pod| self.remove_finalizer(pod))).await;
         let mut failure = None;
-        for (answer, pod) in answers.into_iter().zip(pods) {
-            match answer {
+        for (result, pod) in results.into_iter().zip(pods) {
+            match result {
                 Ok(()) => {
                     tracked.remove(pod.uid());
                     self.recall(key, job, |memory| {
@@ -146,7 +146,7 @@ impl JobController {
         failure
     }
 
-    /// Sets the final condition once every pod is counted and gone. Answers whether it did.
+    /// Sets the final condition once every pod is counted and gone. Returns whether it did.
     fn finish(&self, sync: &mut Sync) -> bool {
         let Some(verdict) = sync
             .verdict
@@ -221,7 +221,7 @@ fn may_go(sync: &Sync, pod: &Pod, has_failed: bool) -> bool {
         || (has_failed && !awaits_successor(sync, pod))
 }
 
-/// Counts those uncounted pods whose finalizer is gone. Answers whether there were any.
+/// Counts those uncounted pods whose finalizer is gone. Returns whether there were any.
 fn clean_uncounted(job: &mut Job, tracked: &BTreeSet<String>) -> bool {
     let status = job.status.get_or_insert_default();
     let mut uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
@@ -264,7 +264,7 @@ fn write_counts(sync: &mut Sync) {
     }
 }
 
-/// Announces the end before finalizers are removed, and answers the condition that comes after.
+/// Announces the end before finalizers are removed, and returns the condition that comes after.
 fn interim(
     job: &mut Job,
     verdict: JobCondition,

@@ -20,7 +20,7 @@ const SUSPENDED: &str = "Suspended";
 
 /// How many pods have ended, counted in the status or not yet.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Numbers {
+pub(super) struct PodCounts {
     pub(super) succeeded: i32,
     pub(super) failed: i32,
     /// Indexes that the status names as done, and with those not accounted for yet.
@@ -30,7 +30,7 @@ pub(super) struct Numbers {
     pub(super) failed_indexes: Option<BTreeSet<i32>>,
 }
 
-/// Whether something changed, and what to tell about it.
+/// Whether something changed, and the Event's message.
 pub(super) enum Verdict {
     Same,
     Changed(&'static str),
@@ -105,7 +105,7 @@ pub(super) fn deadline(job: &Job) -> Option<Timestamp> {
     Some(job.status.as_ref()?.start_time.as_ref()?.0 + SignedDuration::from_secs(seconds))
 }
 
-pub(super) fn count_pods(sync: &Sync) -> Numbers {
+pub(super) fn count_pods(sync: &Sync) -> PodCounts {
     let status = status(&sync.job);
     let uncounted = status.uncounted_terminated_pods.unwrap_or_default();
     let finished = newly_finished(sync);
@@ -117,16 +117,16 @@ pub(super) fn count_pods(sync: &Sync) -> Numbers {
     let counted = finished
         .failed
         .iter()
-        .filter(|pod| policy::judge(policy, pod).counts)
+        .filter(|pod| policy::match_policy(policy, pod).counts)
         .count();
-    let mut numbers = Numbers {
+    let mut numbers = PodCounts {
         succeeded: status.succeeded.unwrap_or(0)
             + count(finished.succeeded.len())
             + count(uncounted.succeeded.map_or(0, |all| all.len())),
         failed: status.failed.unwrap_or(0)
             + count(counted)
             + count(uncounted.failed.map_or(0, |all| all.len())),
-        ..Numbers::default()
+        ..PodCounts::default()
     };
     if is_indexed(&sync.job) {
         let completions = completions(&sync.job).unwrap_or(0);
@@ -188,7 +188,7 @@ fn failure(sync: &Sync, now: Timestamp) -> Option<(&'static str, String)> {
     if let Some(message) = policy.and_then(|_| {
         failed
             .into_iter()
-            .find_map(|pod| policy::judge(policy, pod).fails_job)
+            .find_map(|pod| policy::match_policy(policy, pod).fails_job)
     }) {
         return Some(("PodFailurePolicy", message));
     }
@@ -262,8 +262,8 @@ pub(super) fn is_complete(sync: &Sync) -> bool {
     done && sync.active_count == 0
 }
 
-/// Notes that the job is suspended, or no longer. A resumed job's time starts anew.
-pub(super) fn note_suspension(job: &mut Job, now: Timestamp) -> Verdict {
+/// Records that the job is suspended, or no longer. A resumed job's time starts again.
+pub(super) fn sync_suspension(job: &mut Job, now: Timestamp) -> Verdict {
     let suspended = is_suspended(job);
     let status = job.status.get_or_insert_default();
     let current = status

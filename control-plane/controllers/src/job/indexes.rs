@@ -71,7 +71,7 @@ pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32)
         annotated(pod, FAILURE_COUNT),
         annotated(pod, IGNORED_FAILURE_COUNT),
     );
-    if policy::judge(policy, pod).counts {
+    if policy::match_policy(policy, pod).counts {
         (counted + 1, ignored)
     } else {
         (counted, ignored + 1)
@@ -84,10 +84,9 @@ pub(super) fn failed(sync: &Sync, known: &str) -> Option<BTreeSet<i32>> {
     let limit = spec.backoff_limit_per_index?;
     let completions = completions(&sync.job).unwrap_or(0);
     let has_failed = |pod: &Pod| {
-        let judgement = policy::judge(spec.pod_failure_policy.as_ref(), pod);
+        let matched = policy::match_policy(spec.pod_failure_policy.as_ref(), pod);
         is_failed(pod, &sync.job)
-            && (judgement.fails_index
-                || (judgement.counts && annotated(pod, FAILURE_COUNT) >= limit))
+            && (matched.fails_index || (matched.counts && annotated(pod, FAILURE_COUNT) >= limit))
     };
     let new = sync
         .pods

@@ -97,7 +97,7 @@ impl JobController {
     async fn remove(&self, key: &ObjectKey, sync: &mut Sync, pods: &[Arc<Pod>]) -> Option<Error> {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
-        let answers = join_all(pods.iter().map(|pod| async {
+        let results = join_all(pods.iter().map(|pod| async {
             if pod.has_finalizer(TRACKING) {
                 self.remove_finalizer(pod).await?;
             }
@@ -108,8 +108,8 @@ impl JobController {
         }))
         .await;
         let mut failure = None;
-        for (answer, pod) in answers.into_iter().zip(pods) {
-            match answer {
+        for (result, pod) in results.into_iter().zip(pods) {
+            match result {
                 Ok(()) => {
                     sync.active_count -= 1;
                     sync.terminating += 1;
@@ -124,9 +124,9 @@ impl JobController {
         failure
     }
 
-    /// Deletes what still runs of a job that has ended. Answers how many are on their way out.
+    /// Deletes what still runs of a job that has ended. Returns how many are on their way out.
     pub(super) async fn delete_active(&self, sync: &mut Sync) -> (i32, Option<Error>) {
-        let answers = join_all(sync.active.iter().map(|pod| async {
+        let results = join_all(sync.active.iter().map(|pod| async {
             match self.pod_control.delete(&sync.job, pod).await {
                 Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
                 _ => Ok(i32::from(is_ready(pod))),
@@ -134,8 +134,8 @@ impl JobController {
         }))
         .await;
         let (mut deleted, mut failure) = (0, None);
-        for answer in answers {
-            match answer {
+        for result in results {
+            match result {
                 Ok(ready) => {
                     deleted += 1;
                     sync.ready -= ready;
@@ -164,7 +164,7 @@ impl JobController {
                     self.expectations.creation_observed(key);
                     Ok(())
                 }
-                answer => answer.map(drop),
+                result => result.map(drop),
             }
         })
         .await;

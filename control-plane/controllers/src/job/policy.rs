@@ -13,7 +13,7 @@ use crate::support::{Meta, count};
 
 /// What a failed pod means.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Judgement {
+pub(super) struct PolicyMatch {
     /// Towards the backoff limits.
     pub(super) counts: bool,
     pub(super) fails_index: bool,
@@ -32,8 +32,8 @@ pub(super) fn only_replace_failed(job: &Job) -> bool {
 }
 
 /// The first rule that matches decides; without one the failure counts.
-pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Judgement {
-    let plain = Judgement {
+pub(super) fn match_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> PolicyMatch {
+    let plain = PolicyMatch {
         counts: true,
         fails_index: false,
         fails_job: None,
@@ -45,15 +45,15 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Judgement {
             continue;
         };
         return match rule.action.as_str() {
-            "Ignore" => Judgement {
+            "Ignore" => PolicyMatch {
                 counts: false,
                 ..plain
             },
-            "FailIndex" => Judgement {
+            "FailIndex" => PolicyMatch {
                 fails_index: true,
                 ..plain
             },
-            "FailJob" => Judgement {
+            "FailJob" => PolicyMatch {
                 fails_job: Some(format!(
                     "{what} matching {} rule at index {index}",
                     rule.action
@@ -165,15 +165,15 @@ mod tests {
                     "image": "", "imageID": "", "state": {"terminated": {"exitCode": code}}}]}}))
             .expect("a pod")
         };
-        let judge = |code, disrupted| judge(Some(&policy), &pod(code, disrupted));
-        assert!(!judge(42, true).counts);
+        let match_policy = |code, disrupted| match_policy(Some(&policy), &pod(code, disrupted));
+        assert!(!match_policy(42, true).counts);
         let message =
             "Container c for pod ns/p failed with exit code 42 matching FailJob rule at index 1";
-        assert_eq!(judge(42, false).fails_job.as_deref(), Some(message));
-        assert!(judge(7, false).fails_index);
+        assert_eq!(match_policy(42, false).fails_job.as_deref(), Some(message));
+        assert!(match_policy(7, false).fails_index);
         assert_eq!(
-            judge(1, false),
-            Judgement {
+            match_policy(1, false),
+            PolicyMatch {
                 counts: true,
                 fails_index: false,
                 fails_job: None

@@ -6,10 +6,10 @@ use k8s_openapi::api::core::v1::NamespaceCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-use super::Findings;
+use super::RemainingContent;
 
 /// Type, reason and message of each condition while there is nothing to complain of.
-const FINE: [(&str, &str, &str); 5] = [
+const OK_CONDITIONS: [(&str, &str, &str); 5] = [
     (
         "NamespaceDeletionDiscoveryFailure",
         "ResourcesDiscovered",
@@ -40,11 +40,11 @@ const FINE: [(&str, &str, &str); 5] = [
 /// The current conditions brought up to date; one that says the same as before keeps its time.
 pub(super) fn updated_conditions(
     current: &[NamespaceCondition],
-    findings: &Findings,
+    findings: &RemainingContent,
     now: Timestamp,
 ) -> Vec<NamespaceCondition> {
     let mut conditions = current.to_vec();
-    for (kind, reason, message) in FINE {
+    for (kind, reason, message) in OK_CONDITIONS {
         let (status, reason, message) = match complaint(kind, findings) {
             Some((reason, message)) => ("True", reason, message),
             None => ("False", reason, message.to_owned()),
@@ -71,7 +71,7 @@ pub(super) fn updated_conditions(
     conditions
 }
 
-fn complaint(kind: &str, findings: &Findings) -> Option<(&'static str, String)> {
+fn complaint(kind: &str, findings: &RemainingContent) -> Option<(&'static str, String)> {
     match kind {
         "NamespaceDeletionDiscoveryFailure" if !findings.discovery_failures.is_empty() => {
             let failures = &findings.discovery_failures;
@@ -108,13 +108,13 @@ fn complaint(kind: &str, findings: &Findings) -> Option<(&'static str, String)> 
 }
 
 fn listed(counts: &BTreeMap<String, usize>, word: &str) -> String {
-    let place = if word == "has" { "." } else { "" };
+    let dot = if word == "has" { "." } else { "" };
     counts
         .iter()
         .map(|(name, count)| {
             format!(
                 "{name}{} {word} {count} resource instances",
-                if name.contains('.') { "" } else { place }
+                if name.contains('.') { "" } else { dot }
             )
         })
         .collect::<Vec<_>>()
@@ -127,10 +127,10 @@ mod tests {
 
     #[test]
     fn what_remains_is_named_until_it_is_gone() {
-        let findings = Findings {
+        let findings = RemainingContent {
             remaining: BTreeMap::from([("pods".into(), 2)]),
             finalizers: BTreeMap::from([("example.com/hold".into(), 1)]),
-            ..Findings::default()
+            ..RemainingContent::default()
         };
         let at = |seconds| Timestamp::from_second(seconds).expect("in range");
         let conditions = updated_conditions(&[], &findings, at(1));
@@ -151,7 +151,7 @@ mod tests {
             conditions,
             "nothing new, no new times"
         );
-        let clean = updated_conditions(&conditions, &Findings::default(), at(9));
+        let clean = updated_conditions(&conditions, &RemainingContent::default(), at(9));
         assert!(clean.iter().all(|c| c.status == "False") && clean.len() == 5);
     }
 }

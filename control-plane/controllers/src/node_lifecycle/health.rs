@@ -1,7 +1,7 @@
-//! When a node last gave a sign of life, and what its status says once it has been silent for too long.
+//! When a node last sent a heartbeat, and what its status says once it has been silent for too long.
 //!
 //! A renewal counts from the moment at which it is seen, whatever the node's clock says. Only of renewals from before this
-//! term of leadership nothing is known but the node's word: it is taken, but every node gets the time to renew anew first.
+//! term of leadership nothing is known but the node's word: it is taken, but every node gets the time to renew first.
 
 use std::collections::HashMap;
 
@@ -18,15 +18,15 @@ use crate::support::Meta;
 /// Conditions that only the node itself can know.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 /// Two renewals of a Lease: after a change of leadership, or a time without an API, a node that lives shows it in this time.
-const RETURN: SignedDuration = SignedDuration::from_secs(20);
+const RENEWAL_GRACE: SignedDuration = SignedDuration::from_secs(20);
 
-/// The last sign of life of every node.
-pub(super) struct Signs {
+/// The last heartbeat of every node.
+pub(super) struct Heartbeats {
     started: Timestamp,
     last: Mutex<HashMap<String, Timestamp>>,
 }
 
-impl Signs {
+impl Heartbeats {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             started: now,
@@ -34,7 +34,7 @@ impl Signs {
         }
     }
 
-    /// Takes note of a change by which `node` may have shown that it lives; `beat` is the time that the node writes.
+    /// Records a change by which `node` may have shown that it lives; `beat` is the time that the node writes.
     pub(super) fn hear<K: Kind>(
         &self,
         node: &str,
@@ -66,7 +66,7 @@ impl Signs {
         let heard = self.last.lock().get(node.name()).copied();
         let last = heard.map_or(node.created(), |heard| heard.max(node.created()));
         // What is promised stays the measure where it is shorter than usual.
-        let time_to_return = RETURN.min(grace / 5 * 2);
+        let time_to_return = RENEWAL_GRACE.min(grace / 5 * 2);
         (last + grace).max(self.started + time_to_return)
     }
 }
@@ -162,25 +162,25 @@ mod tests {
     }
 
     /// What a node that is silent since second 110 says in this term, and when it is noticed with a grace of 50 s.
-    fn noticed(term_began: i64, hear: impl Fn(&Signs)) -> i64 {
-        let signs = Signs::new(at(term_began));
-        hear(&signs);
+    fn noticed(term_began: i64, hear: impl Fn(&Heartbeats)) -> i64 {
+        let heartbeats = Heartbeats::new(at(term_began));
+        hear(&heartbeats);
         let mut node = node(0);
         node.metadata.name = Some("n".into());
         let grace = SignedDuration::from_secs(50);
-        signs.deadline(&node, grace).as_second()
+        heartbeats.deadline(&node, grace).as_second()
     }
 
     #[test]
     fn silence_counts_from_the_last_sign() {
         let renewed = |said: i64, seen: i64| {
-            move |signs: &Signs| {
-                signs.hear("n", &change(None, &lease(100)), lease_beat, at(seen));
+            move |heartbeats: &Heartbeats| {
+                heartbeats.hear("n", &change(None, &lease(100)), lease_beat, at(seen));
                 let renewal = change(Some(&lease(100)), &lease(said));
-                signs.hear("n", &renewal, lease_beat, at(seen));
-                // Another writer's change is no sign of life.
+                heartbeats.hear("n", &renewal, lease_beat, at(seen));
+                // Another writer's change is no heartbeat.
                 let other = change(Some(&lease(said)), &lease(said));
-                signs.hear("n", &other, lease_beat, at(seen + 30));
+                heartbeats.hear("n", &other, lease_beat, at(seen + 30));
             }
         };
         assert_eq!(noticed(10, renewed(110, 110)), 160, "with a Lease");
@@ -194,9 +194,9 @@ mod tests {
             160,
             "by a clock that is behind"
         );
-        let reported = |signs: &Signs| {
+        let reported = |heartbeats: &Heartbeats| {
             let report = change(Some(&node(100)), &node(110));
-            signs.hear("n", &report, status_beat, at(110));
+            heartbeats.hear("n", &report, status_beat, at(110));
         };
         assert_eq!(noticed(10, reported), 160, "without a Lease");
         assert_eq!(
@@ -204,8 +204,9 @@ mod tests {
             50,
             "never heard of: from its creation"
         );
-        let found =
-            |signs: &Signs| signs.hear("n", &change(None, &lease(110)), lease_beat, at(120));
+        let found = |heartbeats: &Heartbeats| {
+            heartbeats.hear("n", &change(None, &lease(110)), lease_beat, at(120))
+        };
         assert_eq!(noticed(120, found), 160, "by a leader that came later");
         assert_eq!(
             noticed(500, found),

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::health::{condition, ready_status};
-use super::neighbours::{Neighbours, Zone};
+use super::zone_states::{Zone, ZoneStates};
 use crate::support::{Meta, taints};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -41,19 +41,19 @@ pub(super) enum Eviction {
 }
 
 impl Eviction {
-    pub(super) fn decide(node: &Node, neighbours: &Neighbours) -> Self {
-        let Zone { members, down } = neighbours.zone(&zone(node));
+    pub(super) fn decide(node: &Node, zone_states: &ZoneStates) -> Self {
+        let Zone { members, down } = zone_states.zone(&zone(node));
         let partly = down >= UNHEALTHY_ZONE_NODES && down * 100 >= members * UNHEALTHY_ZONE_PERCENT;
         let eviction = if partly && members <= LARGE_ZONE_NODES {
             Self::Held
         } else {
             Self::Now
         };
-        eviction.unless_all_are_down(neighbours)
+        eviction.unless_all_are_down(zone_states)
     }
 
-    pub(super) fn unless_all_are_down(self, neighbours: &Neighbours) -> Self {
-        match neighbours.all_are_down() {
+    pub(super) fn unless_all_are_down(self, zone_states: &ZoneStates) -> Self {
+        match zone_states.all_are_down() {
             true => Self::Stopped,
             false => self,
         }
@@ -240,19 +240,19 @@ mod tests {
     fn eviction_stops_when_most_are_down() {
         let zone = |up: usize, down: usize| {
             let all = (0..up).map(|_| "True").chain((0..down).map(|_| "Unknown"));
-            let mut neighbours = Neighbours::default();
+            let mut zone_states = ZoneStates::default();
             for (number, ready) in all.enumerate() {
                 let mut new = node(ready, &[], json!([]));
                 new.metadata.name = Some(number.to_string());
                 let new = Arc::new(new);
                 // A second time changes nothing.
-                neighbours.apply(&Change::Applied {
+                zone_states.apply(&Change::Applied {
                     old: None,
                     new: new.clone(),
                 });
-                neighbours.apply(&Change::Applied { old: None, new });
+                zone_states.apply(&Change::Applied { old: None, new });
             }
-            neighbours
+            zone_states
         };
         let check = |up, down, expect| {
             assert_eq!(

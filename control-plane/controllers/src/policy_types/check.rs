@@ -10,7 +10,7 @@ use structural::Schema;
 use super::TypeName;
 
 /// A type that a policy is about.
-pub(super) struct Checked {
+pub(super) struct CheckedType {
     pub name: TypeName,
     pub schema: Schema,
 }
@@ -18,7 +18,7 @@ pub(super) struct Checked {
 /// `status.typeChecking.expressionWarnings`.
 pub(super) fn warnings(
     spec: &ValidatingAdmissionPolicySpec,
-    types: &[Checked],
+    types: &[CheckedType],
     params: Option<&Schema>,
 ) -> Vec<Value> {
     let mut found = Vec::new();
@@ -51,7 +51,7 @@ pub(super) fn warnings(
 /// What is wrong with an expression about objects of a type.
 fn issues(
     spec: &ValidatingAdmissionPolicySpec,
-    checked: &Checked,
+    checked: &CheckedType,
     params: Option<&Schema>,
     text: &str,
 ) -> Option<String> {
@@ -111,7 +111,7 @@ mod tests {
                 "validations": [{"expression": text}],
             });
             let spec = serde_json::from_value(spec).expect("a spec");
-            let types = [Checked {
+            let types = [CheckedType {
                 name: name.clone(),
                 schema: schema.clone(),
             }];

@@ -8,7 +8,7 @@ use super::TypeName;
 /// Types within each other. Those of real objects have some ten.
 const DEPTH_LIMIT: usize = 40;
 /// What the types of expressions depend on.
-const KEPT: [&str; 7] = [
+const TYPE_KEYWORDS: [&str; 7] = [
     "type",
     "format",
     "nullable",
@@ -52,7 +52,7 @@ fn expanded<'d>(
         return json!({"x-kubernetes-int-or-string": true});
     }
     let mut out = Map::new();
-    for field in KEPT {
+    for field in TYPE_KEYWORDS {
         if let Some(value) = schema.get(field) {
             out.insert(field.to_owned(), value.clone());
         }

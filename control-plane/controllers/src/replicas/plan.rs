@@ -10,7 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::kinds::Replicated;
 use crate::error::Error;
 use crate::support::{
-    BURST_REPLICAS, Meta, count, is_available, is_ready, matches_all, nonzero, pods_to_delete,
+    BURST_REPLICAS, Meta, count, has_labels, is_available, is_ready, nonzero, pods_to_delete,
 };
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -59,7 +59,7 @@ pub(super) fn calculate_status<K: Replicated>(
     let current = owner.status();
     ReplicaSetStatus {
         replicas: count(active.len()),
-        fully_labeled_replicas: nonzero(number(&|pod| matches_all(&template_labels, pod.labels()))),
+        fully_labeled_replicas: nonzero(number(&|pod| has_labels(&template_labels, pod.labels()))),
         ready_replicas: nonzero(number(&is_ready)),
         available_replicas: nonzero(number(&|pod| is_available(pod, min_ready_seconds, now))),
         terminating_replicas: K::COUNTS_TERMINATING.then(|| count(terminating)),

@@ -1,4 +1,4 @@
-//! Every way in which a controller can break shows in the health check, and mends itself.
+//! Every way in which a controller can break shows in the health check, and recovers by itself.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -19,9 +19,9 @@ static BROKEN: Mutex<&str> = Mutex::new("");
 static RECONCILED: AtomicBool = AtomicBool::new(false);
 static TASKS: AtomicUsize = AtomicUsize::new(0);
 
-fn pass(place: &str) {
+fn pass(stage: &str) {
     let broken = *BROKEN.lock();
-    assert!(broken != place, "a bug in {place}");
+    assert!(broken != stage, "a bug in {stage}");
 }
 
 /// One Node that changes every second.
@@ -82,7 +82,7 @@ const BREAKABLE: &[Row] = &[Row {
 
 #[tokio::test(start_paused = true)]
 async fn a_broken_controller_shows_until_it_works_again() {
-    for (place, expect) in [
+    for (stage, expect) in [
         ("start", "ttl-controller: the task panicked: a bug in start"),
         ("task", "timer: the task panicked: a bug in task"),
         (
@@ -95,7 +95,7 @@ async fn a_broken_controller_shows_until_it_works_again() {
         ),
         ("watch", "Node: the informer's watch ended"),
     ] {
-        *BROKEN.lock() = place;
+        *BROKEN.lock() = stage;
         TASKS.store(0, SeqCst);
         let (options, stop) = (Options::default(), CancellationToken::new());
         let (health, backend) = (options.health.clone(), Arc::new(OneNode));
@@ -116,9 +116,9 @@ async fn a_broken_controller_shows_until_it_works_again() {
         *BROKEN.lock() = "";
         RECONCILED.store(false, SeqCst);
         sleep(Duration::from_secs(10)).await;
-        assert_eq!(health.problems(), [], "{place}");
-        assert!(RECONCILED.load(SeqCst), "{place}");
-        assert_eq!(TASKS.load(SeqCst), 1, "{place}");
+        assert_eq!(health.problems(), [], "{stage}");
+        assert!(RECONCILED.load(SeqCst), "{stage}");
+        assert_eq!(TASKS.load(SeqCst), 1, "{stage}");
 
         // A problem does not outlast the term.
         *BROKEN.lock() = "reconcile";

@@ -121,7 +121,7 @@ impl Tokens {
         };
         let data = filled.data.get_or_insert_default();
         if data.get(TOKEN).is_none_or(|token| token.0.is_empty()) {
-            let token = sign(account, secret).map_err(Error::Certificate)?;
+            let token = sign(account, secret).map_err(Error::SignToken)?;
             data.insert(TOKEN.into(), ByteString(token.into_bytes()));
         }
         let annotations = filled.metadata.annotations.get_or_insert_default();

@@ -69,7 +69,7 @@ impl UnusedTokens {
         let (namespace, name) = TRACKING;
         let map: ConfigMap = match self.context.client.get(Some(namespace), name).await {
             Err(status) if is_not_found(&status) => return Ok(false),
-            answer => answer?,
+            result => result?,
         };
         let since = map.data.as_ref().and_then(|data| data.get("since"));
         let since: Option<Date> = since.and_then(|since| since.parse().ok());
@@ -103,15 +103,15 @@ impl UnusedTokens {
     async fn retire(&self, secret: &Secret, now: Timestamp) -> Outcome {
         let client = &self.context.client;
         let (namespace, name) = (Some(secret.namespace()), secret.name());
-        let answer = match verdict(secret, now) {
+        let result = match verdict(secret, now) {
             Verdict::Keep => return Ok(()),
             Verdict::Mark => {
                 let labels = json!({INVALID_SINCE: date(now).to_string()});
                 let patch = json!({"metadata": {"uid": secret.uid(), "labels": labels}});
-                let answer = client
+                let result = client
                     .patch::<Secret>(namespace, name, "", &Patch::Merge(patch))
                     .await;
-                answer.map(drop)
+                result.map(drop)
             }
             Verdict::Delete => {
                 let options = DeleteOptions {
@@ -121,7 +121,7 @@ impl UnusedTokens {
                 client.delete::<Secret>(namespace, name, &options).await
             }
         };
-        match answer {
+        match result {
             Err(status) if !is_conflict(&status) && !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }

@@ -175,11 +175,11 @@ fn length(slice: &EndpointSlice) -> usize {
 }
 
 fn fill(slice: &mut EndpointSlice, left: &mut Vec<Endpoint>) {
-    let room = MAX_ENDPOINTS.saturating_sub(length(slice)).min(left.len());
+    let free = MAX_ENDPOINTS.saturating_sub(length(slice)).min(left.len());
     slice
         .endpoints
         .get_or_insert_default()
-        .extend(left.drain(..room));
+        .extend(left.drain(..free));
 }
 
 /// The same pod at the same addresses, whatever its condition.

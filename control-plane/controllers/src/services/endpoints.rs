@@ -1,4 +1,6 @@
 //! Endpoints objects: the older form of endpoint slices, one object per Service, for clients that still read them.
+//!
+//! Upstream: `pkg/controller/endpoint`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -72,7 +74,7 @@ impl Controller for EndpointsController {
             return Ok(());
         };
         annotate(&mut wanted.metadata, trigger_time);
-        let (answer, event) = match current {
+        let (result, event) = match current {
             None => (
                 self.client.create(key.namespace(), &wanted).await,
                 (
@@ -88,7 +90,7 @@ impl Controller for EndpointsController {
                 ),
             ),
         };
-        match answer {
+        match result {
             Err(status) if is_namespace_terminating(&status) => Ok(()),
             Err(status) => {
                 let error = Error::from(status);
@@ -158,12 +160,12 @@ fn corrected(
 
 /// Leaves out what is beyond the limit, ready addresses last.
 fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
-    let mut room = MAX_ADDRESSES;
+    let mut free = MAX_ADDRESSES;
     let mut cut = |addresses: &mut Option<Vec<EndpointAddress>>| {
         let Some(all) = addresses else { return false };
-        let over = all.len() > room;
-        all.truncate(room);
-        room -= all.len();
+        let over = all.len() > free;
+        all.truncate(free);
+        free -= all.len();
         if all.is_empty() {
             *addresses = None;
         }
@@ -189,8 +191,8 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let publish = publishes_not_ready(service);
     let mut by_key: BTreeMap<AddressKey, EndpointAddress> = BTreeMap::new();
     // Ports (none for a headless service without ports) with the ready and the other addresses.
-    type Ends = (BTreeSet<AddressKey>, BTreeSet<AddressKey>);
-    let mut by_port: Vec<(Option<EndpointPort>, Ends)> = Vec::new();
+    type SubsetAddresses = (BTreeSet<AddressKey>, BTreeSet<AddressKey>);
+    let mut by_port: Vec<(Option<EndpointPort>, SubsetAddresses)> = Vec::new();
     for pod in pods.iter().filter(|pod| belongs(pod, publish)) {
         let Some(address) = address(service, pod) else {
             continue;
@@ -202,7 +204,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
                 .iter()
                 .position(|(known, _)| *known == port)
                 .unwrap_or_else(|| {
-                    by_port.push((port, Ends::default()));
+                    by_port.push((port, SubsetAddresses::default()));
                     by_port.len() - 1
                 });
             let (ready, other) = &mut by_port[at].1;
@@ -213,7 +215,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
             };
         }
     }
-    let mut by_addresses: BTreeMap<Ends, Vec<EndpointPort>> = BTreeMap::new();
+    let mut by_addresses: BTreeMap<SubsetAddresses, Vec<EndpointPort>> = BTreeMap::new();
     for (port, ends) in by_port {
         by_addresses.entry(ends).or_default().extend(port);
     }
@@ -224,7 +226,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
             .collect();
         Some(all).filter(|all| !all.is_empty())
     };
-    let subset = |((ready, other), mut ports): (Ends, Vec<EndpointPort>)| {
+    let subset = |((ready, other), mut ports): (SubsetAddresses, Vec<EndpointPort>)| {
         ports.sort_by(|a, b| (&a.name, a.port, &a.protocol).cmp(&(&b.name, b.port, &b.protocol)));
         let ports = Some(ports).filter(|ports| !ports.is_empty());
         EndpointSubset {

@@ -1,5 +1,7 @@
 //! Mirrors Endpoints that somebody made by hand (for a Service without a selector) into endpoint slices, which is what
 //! service proxies read.
+//!
+//! Upstream: `pkg/controller/endpointslicemirroring`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,6 @@
 //! EndpointSlices: one or more per Service and address family, of at most a hundred endpoints each.
+//!
+//! Upstream: `pkg/controller/endpointslice`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -149,7 +149,7 @@ impl Planner<'_> {
             && !pod.is_deleting()
     }
 
-    /// Makes and mends the pods that there should be. Answers whether that must be finished first.
+    /// Creates and repairs the pods that there should be. Returns whether that must be finished first.
     fn members(&mut self, members: &[Option<Arc<Pod>>], range: std::ops::Range<i32>) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
         let mut busy = false;
@@ -194,7 +194,7 @@ impl Planner<'_> {
         busy
     }
 
-    /// Removes the pods beyond the number asked for, highest first. Answers whether there are any left to wait for.
+    /// Removes the pods beyond the number asked for, highest first. Returns whether there are any left to wait for.
     fn condemned(&mut self, members: &[Option<Arc<Pod>>], condemned: &[(i32, Arc<Pod>)]) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
         let lowest_first = members

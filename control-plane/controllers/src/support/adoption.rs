@@ -1,4 +1,6 @@
 //! Who owns what: adopts orphans that a selector matches and releases objects that it no longer matches.
+//!
+//! Upstream: `pkg/controller/controller_ref_manager.go`.
 
 use std::sync::Arc;
 

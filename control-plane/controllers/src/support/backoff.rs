@@ -36,7 +36,7 @@ impl<K: Eq + Hash> Backoff<K> {
         }
         match keys.get_mut(&key) {
             Some((_, until)) if *until > now => Some(*until - now),
-            // Quiet for long: it starts anew.
+            // Quiet for long: it starts again.
             Some((pause, until)) if now.duration_since(*until) > 2 * self.longest => {
                 (*pause, *until) = (self.shortest, now + self.shortest);
                 None

@@ -1,6 +1,8 @@
 //! ControllerRevisions: the remembered pod templates of a DaemonSet or StatefulSet, for rolling updates and undo.
 //!
 //! Their data is written as upstream's controllers write it, which know a revision again by its bytes.
+//!
+//! Upstream: `pkg/controller/history`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use component_helpers::Operator;
+use corev1_helpers::selector_matches;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 
 use crate::error::{Error, Outcome};
@@ -38,58 +40,17 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.0.as_ref().is_some_and(|selector| {
-            selector
-                .match_labels
-                .as_ref()
-                .is_none_or(|wanted| matches_all(wanted, labels))
-                && selector
-                    .match_expressions
-                    .iter()
-                    .flatten()
-                    .all(|r| requirement_holds(r, labels))
-        })
+        selector_matches(self.0.as_ref(), labels)
     }
-}
-
-/// Every wanted label is there with the wanted value.
-pub(crate) fn matches_all(
-    wanted: &BTreeMap<String, String>,
-    labels: &BTreeMap<String, String>,
-) -> bool {
-    wanted
-        .iter()
-        .all(|(key, value)| labels.get(key) == Some(value))
 }
 
 fn check(requirement: &LabelSelectorRequirement) -> Outcome {
-    match requirement.operator.as_str() {
-        "In" | "NotIn" | "Exists" | "DoesNotExist" => Ok(()),
-        other => Err(Error::Invalid(format!(
-            "\"{other}\" is not a valid label selector operator"
+    let name = &requirement.operator;
+    match Operator::of_label_selector(name) {
+        Some(_) => Ok(()),
+        None => Err(Error::Invalid(format!(
+            "\"{name}\" is not a valid label selector operator"
         ))),
-    }
-}
-
-fn requirement_holds(
-    requirement: &LabelSelectorRequirement,
-    labels: &BTreeMap<String, String>,
-) -> bool {
-    let value = labels.get(&requirement.key);
-    let listed = || {
-        value.is_some_and(|v| {
-            requirement
-                .values
-                .iter()
-                .flatten()
-                .any(|wanted| wanted == v)
-        })
-    };
-    match requirement.operator.as_str() {
-        "In" => listed(),
-        "NotIn" => !listed(),
-        "Exists" => value.is_some(),
-        _ => value.is_none(),
     }
 }
 

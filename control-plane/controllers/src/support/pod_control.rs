@@ -55,11 +55,11 @@ impl PodControl {
             uid: pod.metadata.uid.clone(),
             ..DeleteOptions::default()
         };
-        let answer = self
+        let result = self
             .client
             .delete::<Pod>(Some(pod.namespace()), pod.name(), &options)
             .await;
-        match &answer {
+        match &result {
             Ok(()) => {
                 let message = format!("Deleted pod: {}", pod.name());
                 self.recorder
@@ -72,7 +72,7 @@ impl PodControl {
                     .record_for(owner, EventType::Warning, "FailedDelete", message);
             }
         }
-        answer
+        result
     }
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
 }
 
 /// Calls `create` `count` times in batches that double while all succeed: a mistake shows after one attempt, not after
-/// hundreds. Answers how many succeeded and the first failure.
+/// hundreds. Returns how many succeeded and the first failure.
 pub(crate) async fn slow_start<F, T>(count: usize, create: F) -> (usize, Option<Status>)
 where
     F: Fn(usize) -> T,
@@ -94,9 +94,9 @@ where
 {
     let (mut successes, mut batch) = (0, FIRST_BATCH.min(count));
     while batch > 0 {
-        let answers = join_all((successes..successes + batch).map(&create)).await;
-        successes += answers.iter().filter(|answer| answer.is_ok()).count();
-        if let Some(failure) = answers.into_iter().find_map(Result::err) {
+        let results = join_all((successes..successes + batch).map(&create)).await;
+        successes += results.iter().filter(|result| result.is_ok()).count();
+        if let Some(failure) = results.into_iter().find_map(Result::err) {
             return (successes, Some(failure));
         }
         batch = (2 * batch).min(count - successes);

@@ -3,11 +3,13 @@
 //! It writes VolumeAttachments, which the driver's own controller carries out, and tells each node by its status what is there. A
 //! node mounts nothing that its status does not name, and says what it mounts before it looks there. So a volume leaves the status
 //! first, and is detached if the node says even then that it has not mounted it.
+//!
+//! Upstream: `pkg/controller/volume/attachdetach`.
 
 mod names;
 mod objects;
+mod pending;
 mod plan;
-mod underway;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,8 +29,8 @@ use crate::context::{Context, Controller, Queue, until};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
 use objects::Objects;
-use plan::{Memory, Needed, Plan, View, has_spoken, mounted, plan, reported};
-use underway::Underway;
+use pending::PendingAttachments;
+use plan::{DesiredVolume, NodeState, Plan, ReconcilerState, has_spoken, mounted, plan, reported};
 
 /// Keys are the names of nodes.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -36,13 +38,13 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         context: context.clone(),
         queue: queue.clone(),
         objects: Arc::new(Objects::new(context)),
-        underway: Arc::default(),
+        pending: Arc::default(),
         memories: Mutex::default(),
         gone: Arc::default(),
         is_informed: AtomicBool::new(false),
     });
-    let underway = controller.underway.clone();
-    let shown = move |change: &Change<VolumeAttachment>| underway.end(change.object().name());
+    let pending = controller.pending.clone();
+    let shown = move |change: &Change<VolumeAttachment>| pending.end(change.object().name());
     controller.objects.attachments.on_change(shown);
     let gone = controller.gone.clone();
     controller.objects.nodes.on_change(move |change| {
@@ -60,8 +62,8 @@ struct AttachDetach {
     context: Context,
     queue: Queue,
     objects: Arc<Objects>,
-    underway: Arc<Underway>,
-    memories: Mutex<HashMap<String, Memory>>,
+    pending: Arc<PendingAttachments>,
+    memories: Mutex<HashMap<String, ReconcilerState>>,
     /// Nodes that were deleted, as they were last, as long as something is attached to them.
     gone: Arc<Mutex<HashMap<String, Arc<Node>>>>,
     /// Whether the informer shows all that the leader before us attached.
@@ -76,7 +78,7 @@ impl Controller for AttachDetach {
             &view,
             self.memories.lock().entry(key.name.clone()).or_default(),
         );
-        for notice in &plan.notices {
+        for notice in &plan.events {
             let recorder = &self.context.recorder;
             recorder.record(&notice.pod, notice.kind, notice.reason, &notice.message);
         }
@@ -94,9 +96,9 @@ impl Controller for AttachDetach {
 }
 
 impl AttachDetach {
-    fn view(&self, node: &str) -> View {
+    fn view(&self, node: &str) -> NodeState {
         let known = self.objects.nodes.get(&ObjectKey::new("", node));
-        View {
+        NodeState {
             now: self.context.now(),
             exists: known.is_some(),
             node: known.or_else(|| self.gone.lock().get(node).cloned()),
@@ -106,13 +108,13 @@ impl AttachDetach {
     }
 
     /// Writes what is attached into the node's status, and then detaches what the node has not mounted.
-    async fn detach(&self, name: &str, view: &View, plan: &Plan) -> Outcome {
+    async fn detach(&self, name: &str, view: &NodeState, plan: &Plan) -> Outcome {
         let known = view.node.as_deref().filter(|_| view.exists);
-        let is_told = known.is_none_or(|node| reported(node) == plan.attached);
-        if is_told && plan.detach.is_empty() {
+        let is_reported = known.is_none_or(|node| reported(node) == plan.attached);
+        if is_reported && plan.detach.is_empty() {
             return Ok(());
         }
-        // Written also if nothing seems to change: the answer is the node as it is now.
+        // Written also if nothing seems to change: the response is the node as it is now.
         let attached = Some(&plan.attached).filter(|all| !all.is_empty());
         let status = Patch::Merge(json!({"status": {"volumesAttached": attached}}));
         let client = &self.context.client;
@@ -152,14 +154,14 @@ impl AttachDetach {
         Ok(())
     }
 
-    async fn attach(&self, node: &str, view: &View, plan: &Plan) -> Outcome {
-        for attachment in self.underway.of_node(node) {
+    async fn attach(&self, node: &str, view: &NodeState, plan: &Plan) -> Outcome {
+        for attachment in self.pending.of_node(node) {
             // Nobody asks for it any more: was it made?
             if !plan.attach.contains(&attachment) {
                 let client = &self.context.client;
                 match client.get::<VolumeAttachment>(None, &attachment).await {
-                    Err(status) if is_not_found(&status) => self.underway.end(&attachment),
-                    answer => drop(answer?),
+                    Err(status) if is_not_found(&status) => self.pending.end(&attachment),
+                    result => drop(result?),
                 }
             }
         }
@@ -172,7 +174,7 @@ impl AttachDetach {
     }
 
     /// Asks the volume's driver to attach it.
-    async fn request(&self, node: &str, name: &str, needed: &Needed) -> Outcome {
+    async fn request(&self, node: &str, name: &str, needed: &DesiredVolume) -> Outcome {
         let volume = &needed.volume;
         if volume.is_exclusive {
             self.wait_for_informer().await?;
@@ -181,7 +183,7 @@ impl AttachDetach {
                 own.is_none() && self.objects.elsewhere(volume, node).is_empty()
             };
             let unique = volume.unique_name();
-            if !self.underway.begin(name, &unique, node, is_free) {
+            if !self.pending.begin(name, &unique, node, is_free) {
                 return Err(Error::NotReady(format!("{unique} is being attached")));
             }
         }
@@ -206,7 +208,7 @@ impl AttachDetach {
             Err(status) => {
                 // Refused for certain. Otherwise the next look finds out.
                 if (400..500).contains(&status.code) {
-                    self.underway.end(name);
+                    self.pending.end(name);
                 }
                 Err(status.into())
             }

@@ -5,13 +5,15 @@
 //! that somebody has to make or to delete are left to their provisioner, which annotations tell so.
 //!
 //! Keys are those of claims and, without a namespace, of volumes.
+//!
+//! Upstream: `pkg/controller/volume/persistentvolume`.
 
 mod claim;
-mod holds;
+mod locks;
 mod recycling;
 mod status;
+mod triggers;
 mod volume;
-mod wakes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,10 +26,10 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;
 
-use self::claim::{Note, View};
-use self::holds::Holds;
+use self::claim::{View, VolumeEvent};
+use self::locks::VolumeLocks;
 use self::volume::{AVAILABLE, BOUND, FAILED, RELEASED, Reclaim};
-use super::latest::Latest;
+use super::latest::AssumeCache;
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, is_terminal, node_name};
@@ -36,34 +38,34 @@ use crate::support::{Meta, is_terminal, node_name};
 const SOURCE: &str = "persistentvolume-controller";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    let told = Arc::default();
-    wakes::follow(context, queue, &told);
+    let last_events = Arc::default();
+    triggers::watch(context, queue, &last_events);
     Arc::new(Binder {
         context: context.clone(),
         recorder: EventRecorder::start(context.client.clone(), SOURCE),
-        claims: Latest::new(context),
-        volumes: Latest::new(context),
+        claims: AssumeCache::new(context),
+        volumes: AssumeCache::new(context),
         classes: context.informer(),
         pods: context.informer(),
         nodes: context.informer(),
-        told,
-        holds: Holds::default(),
+        last_events,
+        locks: VolumeLocks::default(),
     })
 }
 
-/// The uid of each claim that waits and the last note on it, so that nobody is told the same again and again.
-type Told = Arc<Mutex<HashMap<ObjectKey, (Option<String>, Note)>>>;
+/// The uid of each claim that waits and its last Event, so that nobody is told the same again and again.
+type LastEvents = Arc<Mutex<HashMap<ObjectKey, (Option<String>, VolumeEvent)>>>;
 
 struct Binder {
     context: Context,
     recorder: EventRecorder,
-    claims: Latest<PersistentVolumeClaim>,
-    volumes: Latest<PersistentVolume>,
+    claims: AssumeCache<PersistentVolumeClaim>,
+    volumes: AssumeCache<PersistentVolume>,
     classes: Informer<StorageClass>,
     pods: Informer<Pod>,
     nodes: Informer<Node>,
-    told: Told,
-    holds: Holds,
+    last_events: LastEvents,
+    locks: VolumeLocks,
 }
 
 #[async_trait]
@@ -78,7 +80,7 @@ impl Controller for Binder {
         match self.claims.get(key) {
             Some(claim) => self.settle_claim(key, claim).await,
             None => {
-                self.told.lock().remove(key);
+                self.last_events.lock().remove(key);
                 Ok(())
             }
         }
@@ -89,26 +91,26 @@ impl Binder {
     async fn settle_claim(&self, key: &ObjectKey, claim: Arc<PersistentVolumeClaim>) -> Outcome {
         let step = claim::next_step(&claim, &self.view(key, &claim).await?);
         if !matches!(step, claim::Step::Wait(_) | claim::Step::Provision(_)) {
-            self.told.lock().remove(key);
+            self.last_events.lock().remove(key);
         }
         match step {
             claim::Step::Bind(volume) if storage::claim_ref(&volume).is_none() => {
-                match self.holds.take(volume.name()) {
+                match self.locks.take(volume.name()) {
                     Some(_hold) => self.bind(volume, claim).await,
                     None => Err(Error::NotReady("another claim was faster".into())),
                 }
             }
             claim::Step::Bind(volume) => self.bind(volume, claim).await,
-            claim::Step::Wait(note) => {
-                self.tell(key, &claim, note);
+            claim::Step::Wait(event) => {
+                self.record_once(key, &claim, event);
                 self.set_claim_phase(&claim, status::PENDING, None).await
             }
-            claim::Step::Lose(note) => {
+            claim::Step::Lose(event) => {
                 if status::phase(&claim) == status::LOST {
                     return Ok(());
                 }
                 self.set_claim_phase(&claim, status::LOST, None).await?;
-                self.record(&claim, &note);
+                self.record(&claim, &event);
                 Ok(())
             }
             claim::Step::Change(changed) => self.claims.update(&changed).await.map(drop),
@@ -116,7 +118,7 @@ impl Binder {
                 if let Some(changed) = claim::with_provisioner(&claim, &provisioner) {
                     self.claims.update(&changed).await?;
                 }
-                self.tell(
+                self.record_once(
                     key,
                     &claim,
                     Some(claim::provisioned_elsewhere(&provisioner)),
@@ -143,9 +145,9 @@ impl Binder {
         let mut volumes = self.volumes.by_index(BY_CLAIM, &key.to_string());
         volumes.extend(
             self.volumes
-                .by_index(wakes::FREE, class.unwrap_or_default()),
+                .by_index(triggers::FREE, class.unwrap_or_default()),
         );
-        volumes.retain(|volume| !self.holds.has(volume.name()));
+        volumes.retain(|volume| !self.locks.has(volume.name()));
         let mut pods = self.pods.by_index(BY_CLAIM, &key.to_string());
         pods.retain(|pod| !is_terminal(pod));
         let placed = pods
@@ -198,11 +200,11 @@ impl Binder {
                 };
                 self.reclaim(volume).await
             }
-            volume::Step::Misfit => {
+            volume::Step::VolumeMismatch => {
                 if let Some(claim) = &claim {
-                    let (on_volume, on_claim) = volume::misfit_notes(&volume, claim);
+                    let (on_volume, on_claim) = volume::mismatch_events(&volume, claim);
                     self.record(&volume, &on_volume);
-                    self.tell(&ObjectKey::of(claim.as_ref()), claim, Some(on_claim));
+                    self.record_once(&ObjectKey::of(claim.as_ref()), claim, Some(on_claim));
                 }
                 Ok(())
             }
@@ -235,21 +237,23 @@ impl Binder {
     async fn reclaim(&self, volume: Arc<PersistentVolume>) -> Outcome {
         match volume::reclaim(&volume) {
             Reclaim::LeaveAlone => Ok(()),
-            Reclaim::Fail(note) => self.fail(&volume, &note).await,
+            Reclaim::Fail(event) => self.fail(&volume, &event).await,
             Reclaim::Recycle => self.recycle(&volume).await,
         }
     }
 
     /// Marks a volume that cannot be reclaimed, and says why.
-    async fn fail(&self, volume: &Arc<PersistentVolume>, note: &Note) -> Outcome {
+    async fn fail(&self, volume: &Arc<PersistentVolume>, event: &VolumeEvent) -> Outcome {
         if volume::phase(volume) != FAILED {
-            let failed = self.set_volume_phase(volume, FAILED, &note.message).await?;
-            self.record(&failed, note);
+            let failed = self
+                .set_volume_phase(volume, FAILED, &event.message)
+                .await?;
+            self.record(&failed, event);
         }
         Ok(())
     }
 
-    /// Takes back the binding of a volume whose claim has another one, or that is empty again.
+    /// Undoes the binding of a volume whose claim has another one, or that is empty again.
     async fn unbind(&self, volume: &PersistentVolume) -> Outcome {
         let free = self.volumes.update(&volume::unbound(volume)).await?;
         self.set_volume_phase(&free, AVAILABLE, "").await.map(drop)
@@ -286,21 +290,29 @@ impl Binder {
     }
 
     /// Says why a claim waits, unless that was the last that was said.
-    fn tell(&self, key: &ObjectKey, claim: &Arc<PersistentVolumeClaim>, note: Option<Note>) {
-        let Some(note) = note else { return };
-        let told = (claim.metadata.uid.clone(), note.clone());
-        let last = self.told.lock().insert(key.clone(), told.clone());
-        if last != Some(told) {
-            self.record(claim, &note);
+    fn record_once(
+        &self,
+        key: &ObjectKey,
+        claim: &Arc<PersistentVolumeClaim>,
+        event: Option<VolumeEvent>,
+    ) {
+        let Some(event) = event else { return };
+        let last_events = (claim.metadata.uid.clone(), event.clone());
+        let last = self
+            .last_events
+            .lock()
+            .insert(key.clone(), last_events.clone());
+        if last != Some(last_events) {
+            self.record(claim, &event);
         }
     }
 
-    fn record<K: api_client::Kind>(&self, object: &Arc<K>, note: &Note) {
-        let kind = match note.is_warning {
+    fn record<K: api_client::Kind>(&self, object: &Arc<K>, event: &VolumeEvent) {
+        let kind = match event.is_warning {
             true => EventType::Warning,
             false => EventType::Normal,
         };
         self.recorder
-            .record(object, kind, note.reason, note.message.clone());
+            .record(object, kind, event.reason, event.message.clone());
     }
 }

@@ -1,4 +1,6 @@
 //! Generic ephemeral volumes: makes the claim of each, owned by its pod, which takes it along.
+//!
+//! Upstream: `pkg/controller/volume/ephemeral`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,8 @@
 //! persistentvolume-expander: says on a claim that asks for more who is waited for.
 //!
 //! Every volume is grown by a resizer of its driver's own: one beside a CSI driver, or `local.rs` for the built-in one.
+//!
+//! Upstream: `pkg/controller/volume/expand`.
 
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use api_client::{Change, EventRecorder, EventType, Informer, ObjectKey};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-use super::{LOCAL_DRIVER, growth};
+use super::{LOCAL_DRIVER, expansion};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 
@@ -22,8 +24,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         let Change::Applied { old, new } = change else {
             return;
         };
-        let before = old.as_ref().and_then(|old| growth::wanted(old));
-        if growth::wanted(new).is_some_and(|size| Some(size) != before) {
+        let before = old.as_ref().and_then(|old| expansion::wanted(old));
+        if expansion::wanted(new).is_some_and(|size| Some(size) != before) {
             keys.add(ObjectKey::of(new.as_ref()));
         }
     });
@@ -43,7 +45,11 @@ struct Expander {
 #[async_trait]
 impl Controller for Expander {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let Some(claim) = self.claims.get(key).filter(|c| growth::wanted(c).is_some()) else {
+        let Some(claim) = self
+            .claims
+            .get(key)
+            .filter(|c| expansion::wanted(c).is_some())
+        else {
             return Ok(());
         };
         let name = api_client::storage::volume_name(&claim).unwrap_or_default();

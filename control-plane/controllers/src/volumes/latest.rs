@@ -1,6 +1,6 @@
 //! The newest form of an object that is known: what the informer shows, or what this controller wrote after it.
 //!
-//! One binding takes four writes. Who looked at the informer alone would meet each of them again, and begin anew with what is
+//! One binding takes four writes. Who looked at the informer alone would meet each of them again, and begin again with what is
 //! shown in between.
 
 use std::collections::HashMap;
@@ -13,14 +13,14 @@ use crate::context::Context;
 use crate::error::Outcome;
 use crate::support::Meta;
 
-pub(crate) struct Latest<K> {
+pub(crate) struct AssumeCache<K> {
     client: Client,
     informer: Informer<K>,
     /// Objects that the informer does not show yet as they were written.
     written: Mutex<HashMap<ObjectKey, Arc<K>>>,
 }
 
-impl<K: Kind> Latest<K> {
+impl<K: Kind> AssumeCache<K> {
     pub(crate) fn new(context: &Context) -> Self {
         Self {
             client: context.client.clone(),

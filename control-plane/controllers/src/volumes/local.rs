@@ -1,12 +1,12 @@
 //! Local volumes: has the agent of the chosen node make a claim's volume, and delete it when nobody needs it any more.
 //!
 //! It does what upstream's external-provisioner does beside a driver, with the same events. Agents are reached through the API's
-//! node proxy, so no node has rights that a kubelet has not. What one leader began, the next one ends: every call may come twice.
+//! node proxy, so no node has permissions that a kubelet lacks. What one leader began, the next one ends: every call may come twice.
 
 mod agent;
 mod capacity;
 mod choice;
-mod grow;
+mod expand;
 mod orphaned;
 mod unused;
 
@@ -23,17 +23,17 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
 
 use super::provision::{self, FINALIZER};
-use super::{LOCAL_DRIVER as NAME, growth};
+use super::{LOCAL_DRIVER as NAME, expansion};
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{Backoff, Meta, is_placed, is_ready_node, set_finalizer};
-use agent::Refusal;
+use agent::AgentError;
 
 pub(crate) use capacity::start as start_capacity;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Index: the node that was chosen for every volume that is to be made.
-const TO_MAKE: &str = "local volumes to make by node";
+const TO_PROVISION: &str = "local volumes to make by node";
 /// Index: the node of every volume that is to be deleted.
 const TO_DELETE: &str = "local volumes to delete by node";
 /// The first and the longest pause before a claim is tried again that no node could serve.
@@ -55,7 +55,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     controller
         .pods
         .add_index(storage::BY_CLAIM, storage::claim_keys);
-    controller.claims.add_index(TO_MAKE, |claim| {
+    controller.claims.add_index(TO_PROVISION, |claim| {
         let node = claim.annotation(storage::SELECTED_NODE);
         let node = node.filter(|_| is_asked_for(claim));
         node.map(str::to_owned).into_iter().collect()
@@ -92,11 +92,11 @@ impl Controller for Local {
         let Some(claim) = self.claims.get(key) else {
             return Ok(());
         };
-        if let Some(size) = growth::wanted(&claim) {
+        if let Some(size) = expansion::wanted(&claim) {
             let name = storage::volume_name(&claim).unwrap_or_default();
             return match self.volumes.get(&ObjectKey::new("", name)) {
                 Some(volume) if node_of(&volume).is_some() => {
-                    if !grow::grow(&self.context, &claim, &volume, size).await? {
+                    if !expand::expand(&self.context, &claim, &volume, size).await? {
                         self.pause(key);
                     }
                     Ok(())
@@ -122,9 +122,9 @@ impl Local {
             let Change::Applied { old, new: claim } = change else {
                 return;
             };
-            // Our own words about a claim that grows are no reason to begin anew.
-            let before = old.as_ref().and_then(|old| growth::wanted(old));
-            let grows = growth::wanted(claim).is_some_and(|size| Some(size) != before);
+            // Our own words about a claim that grows are no reason to begin again.
+            let before = old.as_ref().and_then(|old| expansion::wanted(old));
+            let grows = expansion::wanted(claim).is_some_and(|size| Some(size) != before);
             if is_asked_for(claim) || grows {
                 keys.add(ObjectKey::of(claim.as_ref()));
             }
@@ -165,12 +165,15 @@ impl Local {
         let (volumes, claims) = (self.volumes.clone(), self.claims.clone());
         self.nodes.on_change(move |change| {
             let node = change.object().name();
-            let (is_back, has_room) = match change {
+            let (is_back, has_capacity) = match change {
                 Change::Applied { old, new } => {
                     let old = old.as_deref();
                     let is_back = is_ready_node(new) && !old.is_some_and(is_ready_node);
-                    // One whose agent was upgraded tells its room for the first time.
-                    (is_back, capacity::room(new) > old.and_then(capacity::room))
+                    // One whose agent was upgraded reports its capacity for the first time.
+                    (
+                        is_back,
+                        capacity::free_bytes(new) > old.and_then(capacity::free_bytes),
+                    )
                 }
                 Change::Deleted(_) => (true, false),
             };
@@ -178,8 +181,8 @@ impl Local {
                 let waiting = volumes.by_index(TO_DELETE, node).into_iter();
                 waiting.for_each(|volume| keys.add(ObjectKey::of(volume.as_ref())));
             }
-            if is_back || has_room {
-                let waiting = claims.by_index(TO_MAKE, node).into_iter();
+            if is_back || has_capacity {
+                let waiting = claims.by_index(TO_PROVISION, node).into_iter();
                 waiting.for_each(|claim| keys.add(ObjectKey::of(claim.as_ref())));
             }
         });
@@ -187,35 +190,35 @@ impl Local {
 
     async fn provision(&self, claim: &Arc<PersistentVolumeClaim>, class: &StorageClass) -> Outcome {
         let (namespace, name) = (claim.namespace(), claim.name());
-        let told = |event_type, reason: &str, message: String| {
+        let record = |event_type, reason: &str, message: String| {
             self.context
                 .recorder
                 .record(claim, event_type, reason, message);
         };
         let begins =
             format!("External provisioner is provisioning volume for claim \"{namespace}/{name}\"");
-        told(EventType::Normal, "Provisioning", begins);
-        let refusal = match self.make(claim, class).await {
+        record(EventType::Normal, "Provisioning", begins);
+        let failure = match self.make(claim, class).await {
             Ok(volume) => {
                 match self.context.client.create(None, &volume).await {
-                    // An earlier attempt, whose answer was lost.
+                    // An earlier attempt, whose response was lost.
                     Err(status) if is_already_exists(&status) => {}
                     created => drop(created?),
                 }
                 let ends = format!("Successfully provisioned volume {}", volume.name());
-                told(EventType::Normal, "ProvisioningSucceeded", ends);
+                record(EventType::Normal, "ProvisioningSucceeded", ends);
                 return Ok(());
             }
-            Err(refusal) => refusal,
+            Err(failure) => failure,
         };
         let message = format!(
-            "failed to provision volume with StorageClass \"{}\": {refusal}",
+            "failed to provision volume with StorageClass \"{}\": {failure}",
             class.name()
         );
-        told(EventType::Warning, "ProvisioningFailed", message);
+        record(EventType::Warning, "ProvisioningFailed", message);
         let key = ObjectKey::of(claim.as_ref());
         let chosen = claim.annotation(storage::SELECTED_NODE).is_some();
-        if refusal.is_of_the_node()
+        if failure.is_of_the_node()
             && chosen
             && storage::waits_for_consumer(class)
             && !self.is_used_on_a_node(&key)
@@ -237,7 +240,7 @@ impl Local {
     /// Has a claim looked at again, the later the more often it failed. Its event has said why.
     fn pause(&self, key: &ObjectKey) {
         let next = || self.pauses.next(key.clone());
-        // The first answer may be that it is due: the second says how long the pause is that begins now.
+        // The first response may be that it is due: the second says how long the pause is that begins now.
         let pause = next().or_else(next).unwrap_or_default();
         self.queue.add_after(key.clone(), pause);
     }
@@ -246,16 +249,16 @@ impl Local {
         &self,
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
-    ) -> Result<PersistentVolume, Refusal> {
+    ) -> Result<PersistentVolume, AgentError> {
         let wanted = choice::wanted(claim, class)?;
         let node = match claim.annotation(storage::SELECTED_NODE) {
             Some(name) => self.nodes.get(&ObjectKey::new("", name)).ok_or_else(|| {
-                Refusal::of_the_node(format!("node \"{name}\" does not exist any more"))
+                AgentError::of_the_node(format!("node \"{name}\" does not exist any more"))
             })?,
             None => choice::node(self.nodes.list(), class, wanted.bytes)?,
         };
         let made = agent::create(&self.context.client, &node, &wanted).await?;
-        let spec = choice::place(&node, &wanted, &made);
+        let spec = choice::volume_spec(&node, &wanted, &made);
         Ok(provision::volume(claim, class, made.bytes, spec))
     }
 
@@ -303,7 +306,7 @@ impl Local {
             Err(status) if !is_not_found(&status) => return Err(status.into()),
             _ => return Ok(()),
         };
-        let told = |message: &str| {
+        let record = |message: &str| {
             let recorder = &self.context.recorder;
             recorder.record(&volume, EventType::Warning, "VolumeFailedDelete", message);
         };
@@ -312,12 +315,12 @@ impl Local {
         if let Some(node) = self.nodes.get(&node) {
             if !is_ready_node(&node) {
                 // Nobody waits for a dead node's answer while others have work: its return leads here again.
-                told(&format!("node {} is not ready", node.name()));
+                record(&format!("node {} is not ready", node.name()));
                 return Ok(());
             }
-            if let Err(refusal) = agent::delete(client, &node, handle_of(&volume)).await {
-                told(&refusal.to_string());
-                return Err(Error::NotReady(refusal.to_string()));
+            if let Err(failure) = agent::delete(client, &node, handle_of(&volume)).await {
+                record(&failure.to_string());
+                return Err(Error::NotReady(failure.to_string()));
             }
         }
         let options = DeleteOptions {

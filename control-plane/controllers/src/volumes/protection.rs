@@ -2,6 +2,8 @@
 //!
 //! Admission puts a finalizer on every new claim, volume and VolumeAttributesClass. These controllers take it off a deleted
 //! object that is no longer used, and put it on those that were made without admission.
+//!
+//! Upstream: `pkg/controller/volume/pvcprotection`.
 
 mod attributes_classes;
 mod claims;
@@ -23,7 +25,7 @@ fn is_unsettled(object: &impl Meta, finalizer: &str) -> bool {
 }
 
 /// The objects that are protected; each is looked at when it changes and is unsettled.
-fn follow<K: Kind>(context: &Context, queue: &Queue, finalizer: &'static str) -> Informer<K> {
+fn watch<K: Kind>(context: &Context, queue: &Queue, finalizer: &'static str) -> Informer<K> {
     let informer = context.informer::<K>();
     let queue = queue.clone();
     informer.on_change(move |change| {

@@ -65,7 +65,7 @@ pub(crate) fn volume(
         status: None,
     };
     let mut volume = storage::bind(&volume, claim).unwrap_or(volume);
-    // The binding is the provisioner's, and is not taken back: the volume was made for this claim.
+    // The binding is the provisioner's, and is not undone: the volume was made for this claim.
     if let Some(annotations) = &mut volume.metadata.annotations {
         annotations.remove(storage::BOUND_BY_CONTROLLER);
     }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_made_when_its_place_is_known() {
+    fn a_volume_is_made_when_its_location_is_known() {
         let check = |mode: &str, change: Value, expect: bool| {
             let found = wants_volume(&claim(change.clone()), &class(mode, "Delete"), NAME);
             assert_eq!(found, expect, "{mode} {change}");

@@ -37,7 +37,7 @@ async fn status<K: api_client::Kind>(cluster: &Cluster, name: &str, status: Valu
     patched.await.expect("patched");
 }
 
-/// Waits until the volume has one attachment, to this node, and answers its name.
+/// Waits until the volume has one attachment, to this node, and returns its name.
 async fn attachment(cluster: &Cluster, volume: &str, node: &str) -> String {
     let of_volume =
         |a: &&VolumeAttachment| a.spec.source.persistent_volume_name.as_deref() == Some(volume);

@@ -26,7 +26,7 @@ struct WithMetrics(Arc<dyn Backend>);
 impl Backend for WithMetrics {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         let value = |value: &str| json!({"timestamp": "2026-01-01T00:00:00Z", "value": value});
-        let answer = match call.path.as_str() {
+        let result = match call.path.as_str() {
             "/apis/custom.metrics.k8s.io" => json!({"versions": [{"version": "v1beta2"}]}),
             "/apis/external.metrics.k8s.io/v1beta1/namespaces/default/queue?labelSelector=a%3Db" => {
                 json!({"items": [value("20"), value("9500m")]})
@@ -36,7 +36,7 @@ impl Backend for WithMetrics {
             }
             _ => return self.0.call(call).await,
         };
-        Ok(answer.to_string().into())
+        Ok(result.to_string().into())
     }
 
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {

@@ -32,7 +32,7 @@ fn volume_phase(phase: &'static str) -> impl Fn(&PersistentVolume) -> bool {
 }
 
 /// Waits for an event with that reason.
-async fn told(cluster: &Cluster, reason: &str) {
+async fn wait_for_event(cluster: &Cluster, reason: &str) {
     let is_it = |event: &Event| event.reason.as_deref() == Some(reason);
     cluster
         .eventually_list::<Event>("default", |all| all.iter().any(is_it))
@@ -48,7 +48,7 @@ async fn no_two_claims_get_one_volume() {
             .create_in::<PersistentVolumeClaim>("default", named)
             .await;
     }
-    told(&cluster, "FailedBinding").await;
+    wait_for_event(&cluster, "FailedBinding").await;
     for n in 0..5 {
         let disk = volume(&format!("disk-{n}"), json!({}));
         cluster.create::<PersistentVolume>(disk).await;
@@ -134,7 +134,7 @@ async fn a_provisioner_is_told_what_to_make_and_where() {
     cluster
         .create_in::<PersistentVolumeClaim>("default", claim("data", json!({})))
         .await;
-    told(&cluster, "FailedBinding").await;
+    wait_for_event(&cluster, "FailedBinding").await;
     // The default class comes late.
     let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
     cluster
@@ -143,7 +143,7 @@ async fn a_provisioner_is_told_what_to_make_and_where() {
             "volumeBindingMode": "WaitForFirstConsumer"}),
         )
         .await;
-    told(&cluster, "WaitForFirstConsumer").await;
+    wait_for_event(&cluster, "WaitForFirstConsumer").await;
     // A pod with a node has not been seen by the scheduler, which would have waited for the volume.
     let pod = json!({"metadata": {"name": "user"}, "spec": {"containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}});
@@ -158,7 +158,7 @@ async fn a_provisioner_is_told_what_to_make_and_where() {
     let waiting = cluster
         .eventually::<PersistentVolumeClaim>("default", "data", asked)
         .await;
-    told(&cluster, "ExternalProvisioning").await;
+    wait_for_event(&cluster, "ExternalProvisioning").await;
     let reference = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "default", "name": "data",
         "uid": waiting.metadata.uid});
     let spec = json!({"claimRef": reference, "storageClassName": "late", "persistentVolumeReclaimPolicy": "Delete",
@@ -264,7 +264,7 @@ async fn users_may_choose_from_both_sides() {
             Some(expect)
         );
     }
-    told(&cluster, "VolumeMismatch").await;
+    wait_for_event(&cluster, "VolumeMismatch").await;
     // Data that goes under a claim is lost, and the claim says so.
     cluster.delete::<PersistentVolume>("", "small", None).await;
     cluster
@@ -273,7 +273,7 @@ async fn users_may_choose_from_both_sides() {
     cluster
         .eventually::<PersistentVolumeClaim>("default", "named", claim_phase("Lost"))
         .await;
-    told(&cluster, "ClaimLost").await;
+    wait_for_event(&cluster, "ClaimLost").await;
     cluster.stop().await;
 }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{
-    Client, DeleteOptions, Informers, Kind, Patch, Propagation, User, Verb, is_not_found,
+    Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, User, Verb,
+    is_not_found,
 };
-use api_server::{
-    AccountToken, ApiServer, Config, MemoryStore, ObjectReader, Pki, PkiConfig, SecurityConfig,
-    SecurityParts, Settings, TokenKeys,
-};
+use api_server::{ApiServer, Config, MemoryStore, SecurityConfig, SecurityParts, Settings};
+use auth::LegacyToken;
 use bytes::Bytes;
 use controllers::{Options, SignAccountToken, SigningAuthority, run_all};
+use pki::{Pki, PkiConfig, TokenKeys};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ use crate::agent;
 use crate::writes::Recorded;
 
 /// What has not happened after this time will not.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 
 pub struct Cluster {
@@ -69,13 +69,14 @@ fn options(pki: &Pki, directory: &std::path::Path) -> Options {
 fn sign_account_token(keys: TokenKeys) -> SignAccountToken {
     Arc::new(move |account, secret| {
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
-        let token = keys.lasting_token(AccountToken {
+        let token = LegacyToken {
             namespace: &text(&account.metadata.namespace),
             account: &text(&account.metadata.name),
             uid: &text(&account.metadata.uid),
             secret: &text(&secret.metadata.name),
-        });
-        token.map_err(|error| error.to_string())
+        }
+        .sign(&keys);
+        Ok(token?)
     })
 }
 
@@ -171,7 +172,7 @@ impl Cluster {
     /// Stops the controllers, which must end by themselves, and must have written as upstream's do.
     pub async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(PATIENCE, self.controllers)
+        tokio::time::timeout(WAIT_TIMEOUT, self.controllers)
             .await
             .expect("controllers stop")
             .expect("without a panic");
@@ -258,7 +259,7 @@ impl Cluster {
         holds: impl Fn(&K) -> bool,
     ) -> K {
         let mut last = None;
-        let found = tokio::time::timeout(PATIENCE, async {
+        let found = tokio::time::timeout(WAIT_TIMEOUT, async {
             loop {
                 match self.client.get::<K>(Some(namespace), name).await {
                     Ok(object) if holds(&object) => return object,
@@ -279,7 +280,7 @@ impl Cluster {
 
     pub async fn eventually_list<K: Kind>(&self, namespace: &str, holds: impl Fn(&[K]) -> bool) {
         let mut last = String::new();
-        let found = tokio::time::timeout(PATIENCE, async {
+        let found = tokio::time::timeout(WAIT_TIMEOUT, async {
             loop {
                 let all = self.list::<K>(namespace).await;
                 if holds(&all) {
@@ -304,12 +305,12 @@ impl Cluster {
 
     pub async fn eventually_gone<K: Kind>(&self, namespace: &str, name: &str) {
         let mut last = None;
-        let gone = tokio::time::timeout(PATIENCE, async {
+        let gone = tokio::time::timeout(WAIT_TIMEOUT, async {
             loop {
                 match self.client.get::<K>(Some(namespace), name).await {
                     Err(status) if is_not_found(&status) => return,
-                    answer => {
-                        last = answer
+                    result => {
+                        last = result
                             .ok()
                             .and_then(|object| serde_json::to_string(&object).ok())
                     }

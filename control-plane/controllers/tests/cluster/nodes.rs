@@ -1,4 +1,4 @@
-//! How long it takes until a node that fell silent is noticed, counted from its last sign of life.
+//! How long it takes until a node that fell silent is noticed, counted from its last heartbeat.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn now() -> String {
         .to_string()
 }
 
-/// Waits until the node counts as silent; answers for how long it has been so.
+/// Waits until the node counts as silent; returns for how long it has been so.
 async fn noticed(cluster: &Cluster, name: &str, last_sign: Timestamp) -> SignedDuration {
     let is_unknown = |node: &Node| {
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());

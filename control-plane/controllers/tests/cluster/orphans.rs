@@ -1,15 +1,16 @@
-//! Owners that are made anew over what `kubectl delete --cascade=orphan` left: they take it over, and restart no pod.
+//! Owners that are recreated over what `kubectl delete --cascade=orphan` left: they take it over, and restart no pod.
 
 use std::collections::BTreeMap;
 
-use crate::fixture::Cluster;
-use crate::{selector, template};
 use api_client::Kind;
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
 };
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+
+use crate::fixture::Cluster;
+use crate::{selector, template};
 
 /// Uid and owner's uid of every object, by name.
 async fn owned<K: Kind>(cluster: &Cluster) -> BTreeMap<String, (String, String)> {

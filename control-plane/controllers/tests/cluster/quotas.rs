@@ -14,7 +14,7 @@ use crate::never;
 async fn a_quota_follows_deletions_of_kinds_that_come_after_it() {
     const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
     let cluster = Cluster::start().await;
-    let keeping = tokio::spawn(api_server::keep_quotas(
+    let keeping = tokio::spawn(admission::run_quota_controller(
         cluster.client.clone(),
         cluster.reader(),
     ));
@@ -70,7 +70,7 @@ async fn a_quota_follows_deletions_of_kinds_that_come_after_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn view_reads_metrics_without_the_role_that_metrics_server_brings_and_removes() {
     let cluster = Cluster::start().await;
-    let keeping = api_server::aggregate_cluster_roles(cluster.client.clone(), cluster.reader());
+    let keeping = auth::rbac::aggregate_cluster_roles(cluster.client.clone(), cluster.reader());
     let keeping = tokio::spawn(keeping);
     let reads_metrics = |role: &ClusterRole| {
         let mut groups = role

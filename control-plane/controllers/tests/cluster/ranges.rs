@@ -49,7 +49,7 @@ async fn a_further_range_gives_addresses_until_it_is_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_told_how_long_to_keep_secrets_and_pods_get_their_own_claims() {
     let cluster = Cluster::start().await;
-    let told = |node: &Node| {
+    let has_ttl = |node: &Node| {
         let annotations = node.metadata.annotations.as_ref();
         annotations.is_some_and(|a| {
             a.get("node.alpha.kubernetes.io/ttl")
@@ -57,7 +57,7 @@ async fn nodes_are_told_how_long_to_keep_secrets_and_pods_get_their_own_claims()
         })
     };
     cluster
-        .eventually::<Node>("", crate::agent::NODE, told)
+        .eventually::<Node>("", crate::agent::NODE, has_ttl)
         .await;
     let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let volume = json!({"name": "scratch", "ephemeral": {"volumeClaimTemplate": claim}});

@@ -74,7 +74,7 @@ volumeattributesclass-protection-controller update volumeattributesclasses
 /// Controllers that upstream does not have.
 const OWN: [&str; 2] = ["kubelet-serving-approver", "local-volume-provisioner"];
 
-/// Notes every write as `IDENTITY VERB RESOURCE[/SUBRESOURCE]`.
+/// Records every write as `IDENTITY VERB RESOURCE[/SUBRESOURCE]`.
 pub struct Recorded {
     backend: Arc<dyn Backend>,
     writes: Mutex<BTreeSet<String>>,

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 
 use super::names::{Attachable, is_attachment};
-use super::plan::{Elsewhere, Needed, has_spoken};
+use super::plan::{DesiredVolume, OtherAttachment, has_spoken};
 use crate::context::{Context, Queue};
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{Meta, is_ready_node, is_terminal, node_name, taints};
@@ -127,15 +127,15 @@ impl Objects {
     }
 
     /// The volumes that have to be attached to a node, by the names of their attachments.
-    pub(super) fn needed_on(&self, node: &str) -> BTreeMap<String, Needed> {
-        let mut needed: BTreeMap<String, Needed> = BTreeMap::new();
+    pub(super) fn needed_on(&self, node: &str) -> BTreeMap<String, DesiredVolume> {
+        let mut needed: BTreeMap<String, DesiredVolume> = BTreeMap::new();
         let pods = self.pods.by_index(BY_NODE, node);
         for pod in pods.iter().filter(|pod| uses_volumes(pod)) {
             let volumes =
                 claim_names(pod).filter_map(|(claim, is_own)| self.volume(pod, &claim, is_own));
             for volume in volumes.filter(|volume| self.is_attached(volume)) {
                 let found = needed.entry(volume.attachment(node));
-                let found = found.or_insert_with(|| Needed {
+                let found = found.or_insert_with(|| DesiredVolume {
                     elsewhere: self.elsewhere(&volume, node),
                     volume,
                     pods: Vec::new(),
@@ -149,7 +149,7 @@ impl Objects {
     }
 
     /// Where else a volume is that one node at a time may have.
-    pub(super) fn elsewhere(&self, volume: &Attachable, node: &str) -> Vec<Elsewhere> {
+    pub(super) fn elsewhere(&self, volume: &Attachable, node: &str) -> Vec<OtherAttachment> {
         if !volume.is_exclusive {
             return Vec::new();
         }
@@ -160,7 +160,7 @@ impl Objects {
                 let mut pods = self.users_of(&volume);
                 pods.retain(|pod| node_name(pod) == attachment.spec.node_name);
                 let status = attachment.status.as_ref();
-                found.push(Elsewhere {
+                found.push(OtherAttachment {
                     is_attached: status.is_some_and(|s| s.attached) && !attachment.is_deleting(),
                     pods,
                 });

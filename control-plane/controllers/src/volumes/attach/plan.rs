@@ -12,51 +12,51 @@ use super::names::{Attachable, attachment_of};
 use crate::support::{Meta, is_ready_node, taints};
 
 /// After this time a volume is taken from a node that is not ready, though it is mounted there.
-const UNMOUNT_PATIENCE: SignedDuration = SignedDuration::from_secs(360);
+const MAX_WAIT_FOR_UNMOUNT: SignedDuration = SignedDuration::from_secs(360);
 /// A driver that says nothing for so long is complained about.
-const ATTACH_PATIENCE: SignedDuration = SignedDuration::from_secs(120);
-/// An administrator vouches that the node is off.
+const ATTACH_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+/// An administrator asserts that the node is off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A volume that pods on the node use.
-pub(super) struct Needed {
+pub(super) struct DesiredVolume {
     pub(super) volume: Attachable,
     pub(super) pods: Vec<Arc<Pod>>,
     /// The other nodes that have it, if one node at a time may.
-    pub(super) elsewhere: Vec<Elsewhere>,
+    pub(super) elsewhere: Vec<OtherAttachment>,
 }
 
 /// Another node that has a volume, gets it or loses it.
-pub(super) struct Elsewhere {
+pub(super) struct OtherAttachment {
     pub(super) is_attached: bool,
     /// Who uses it there.
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
 /// What is known of one node.
-pub(super) struct View {
+pub(super) struct NodeState {
     pub(super) now: Timestamp,
     /// As it was last seen, if anybody has.
     pub(super) node: Option<Arc<Node>>,
     /// Whether it is still there.
     pub(super) exists: bool,
     /// By the names of their attachments.
-    pub(super) needed: BTreeMap<String, Needed>,
+    pub(super) needed: BTreeMap<String, DesiredVolume>,
     /// Those that the controller made for this node.
     pub(super) attachments: Vec<Arc<VolumeAttachment>>,
 }
 
 /// What is remembered of a node between two looks.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct ReconcilerState {
     /// Since when no pod has needed an attachment.
     idle: HashMap<String, Timestamp>,
     /// Keys of the notices that still hold.
-    told: HashSet<String>,
+    recorded: HashSet<String>,
 }
 
 /// An event about a pod.
-pub(super) struct Notice {
+pub(super) struct PodEvent {
     key: String,
     pub(super) pod: Arc<Pod>,
     pub(super) kind: EventType,
@@ -77,7 +77,7 @@ pub(super) struct Plan {
     pub(super) detach: Vec<Detach>,
     /// What the node's status is to say, in order.
     pub(super) attached: Vec<AttachedVolume>,
-    pub(super) notices: Vec<Notice>,
+    pub(super) events: Vec<PodEvent>,
     /// When to look again, if nothing changes.
     pub(super) again: Option<Timestamp>,
 }
@@ -105,36 +105,36 @@ pub(super) fn reported(node: &Node) -> Vec<AttachedVolume> {
     all.unwrap_or_default()
 }
 
-pub(super) fn plan(view: &View, memory: &mut Memory) -> Plan {
+pub(super) fn plan(view: &NodeState, memory: &mut ReconcilerState) -> Plan {
     let reported = view.node.as_deref().map(reported).unwrap_or_default();
     let mut plan = Plan::default();
     for (name, needed) in &view.needed {
         let mut attachments = view.attachments.iter();
         match attachments.find(|a| a.name() == name) {
-            Some(attachment) => plan.follow(view, needed, attachment, &reported),
+            Some(attachment) => plan.sync_attachment(view, needed, attachment, &reported),
             None if !view.exists => {}
             None if needed.elsewhere.is_empty() => plan.attach.push(name.clone()),
             None => plan.blame_others(needed, name),
         }
     }
     plan.release(view, memory);
-    // Volumes of other kinds are not ours to judge.
+    // Volumes of other kinds are not this controller's.
     let foreign = |volume: &AttachedVolume| attachment_of(&volume.name, "").is_none();
     plan.attached.extend(reported.into_iter().filter(foreign));
     plan.attached.sort_by(|a, b| a.name.cmp(&b.name));
 
-    let keys = plan.notices.iter().map(|notice| notice.key.clone());
-    let told = std::mem::replace(&mut memory.told, keys.collect());
-    plan.notices.retain(|notice| !told.contains(&notice.key));
+    let keys = plan.events.iter().map(|notice| notice.key.clone());
+    let recorded = std::mem::replace(&mut memory.recorded, keys.collect());
+    plan.events.retain(|notice| !recorded.contains(&notice.key));
     plan
 }
 
 impl Plan {
     /// Says how it stands with an attachment that pods wait for.
-    fn follow(
+    fn sync_attachment(
         &mut self,
-        view: &View,
-        needed: &Needed,
+        view: &NodeState,
+        needed: &DesiredVolume,
         attachment: &VolumeAttachment,
         reported: &[AttachedVolume],
     ) {
@@ -148,8 +148,8 @@ impl Plan {
                     "AttachVolume.Attach succeeded for volume {:?} ",
                     volume.volume
                 );
-                let told = |_: &Pod| message.clone();
-                self.tell(needed, name, "attached", EventType::Normal, told);
+                let recorded = |_: &Pod| message.clone();
+                self.record(needed, name, "attached", EventType::Normal, recorded);
             }
             self.attached.push(entry(unique));
             return;
@@ -160,7 +160,7 @@ impl Plan {
             return self.fail(needed, name, &format!("{:?}", error.time), message);
         }
         let since = deleted.map_or(attachment.created(), |at| at.0);
-        let periods = view.now.duration_since(since).as_secs() / ATTACH_PATIENCE.as_secs();
+        let periods = view.now.duration_since(since).as_secs() / ATTACH_TIMEOUT.as_secs();
         let periods = i32::try_from(periods.max(0)).unwrap_or(i32::MAX - 1);
         if periods > 0 {
             let message = match deleted {
@@ -172,11 +172,11 @@ impl Plan {
             };
             self.fail(needed, name, &periods.to_string(), &message);
         }
-        self.look_again(since + ATTACH_PATIENCE * (periods + 1));
+        self.requeue_at(since + ATTACH_TIMEOUT * (periods + 1));
     }
 
     /// Detaches what no pod needs, unless the node has it mounted and may still say when it has not.
-    fn release(&mut self, view: &View, memory: &mut Memory) {
+    fn release(&mut self, view: &NodeState, memory: &mut ReconcilerState) {
         let spoken = view.node.as_deref().filter(|node| has_spoken(node));
         let mounted = spoken.map(mounted);
         let node = view.node.as_deref().filter(|_| view.exists);
@@ -190,7 +190,7 @@ impl Plan {
             }
             let since = former.get(name).copied().unwrap_or(view.now);
             memory.idle.insert(name.into(), since);
-            let end = since + UNMOUNT_PATIENCE;
+            let end = since + MAX_WAIT_FOR_UNMOUNT;
             let by_force = is_off || (!is_ready && view.now >= end);
             // Nobody knows what a node has mounted that was never heard of.
             let is_mounted = mounted.as_ref().is_none_or(|all| all.contains_key(name));
@@ -202,7 +202,7 @@ impl Plan {
                 continue;
             }
             if !is_ready {
-                self.look_again(end);
+                self.requeue_at(end);
             }
             let unique = mounted.as_ref().and_then(|all| all.get(name));
             let is_attached = attachment.status.as_ref().is_some_and(|s| s.attached);
@@ -212,7 +212,7 @@ impl Plan {
     }
 
     /// The volume is at another node: says who uses it there, as far as the pod's owner may know.
-    fn blame_others(&mut self, needed: &Needed, attachment: &str) {
+    fn blame_others(&mut self, needed: &DesiredVolume, attachment: &str) {
         if !needed.elsewhere.iter().any(|other| other.is_attached) {
             return;
         }
@@ -235,20 +235,20 @@ impl Plan {
                 needed.volume.volume
             )
         };
-        self.tell(needed, attachment, "elsewhere", EventType::Warning, message);
+        self.record(needed, attachment, "elsewhere", EventType::Warning, message);
     }
 
-    fn fail(&mut self, needed: &Needed, attachment: &str, occasion: &str, error: &str) {
+    fn fail(&mut self, needed: &DesiredVolume, attachment: &str, occasion: &str, error: &str) {
         let volume = &needed.volume.volume;
         let message = format!("AttachVolume.Attach failed for volume {volume:?} : {error}");
-        let told = |_: &Pod| message.clone();
-        self.tell(needed, attachment, occasion, EventType::Warning, told);
+        let recorded = |_: &Pod| message.clone();
+        self.record(needed, attachment, occasion, EventType::Warning, recorded);
     }
 
     /// An event for each pod, once for the same occasion.
-    fn tell(
+    fn record(
         &mut self,
-        needed: &Needed,
+        needed: &DesiredVolume,
         attachment: &str,
         occasion: &str,
         kind: EventType,
@@ -258,7 +258,7 @@ impl Plan {
             EventType::Normal => "SuccessfulAttachVolume",
             EventType::Warning => "FailedAttachVolume",
         };
-        self.notices.extend(needed.pods.iter().map(|pod| Notice {
+        self.events.extend(needed.pods.iter().map(|pod| PodEvent {
             key: format!("{}/{attachment}/{occasion}", pod.uid()),
             pod: pod.clone(),
             kind,
@@ -267,7 +267,7 @@ impl Plan {
         }));
     }
 
-    fn look_again(&mut self, at: Timestamp) {
+    fn requeue_at(&mut self, at: Timestamp) {
         self.again = Some(self.again.map_or(at, |other| other.min(at)));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_client::storage::{self, Suitable};
+use api_client::storage::{self, MatchingVolumes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -10,13 +10,13 @@ use crate::support::{Meta, node_name};
 
 /// What users read in an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Note {
+pub(super) struct VolumeEvent {
     pub(super) is_warning: bool,
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-impl Note {
+impl VolumeEvent {
     pub(super) fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             is_warning: false,
@@ -53,13 +53,13 @@ pub(super) enum Step {
     /// Claim and volume belong together.
     Bind(Arc<PersistentVolume>),
     /// Nothing can be done until something changes.
-    Wait(Option<Note>),
+    Wait(Option<VolumeEvent>),
     /// The claim is to be written so; what follows from it is decided then.
     Change(Box<PersistentVolumeClaim>),
     /// This provisioner makes a volume.
     Provision(String),
     /// The claim was bound, and its volume is not its any more.
-    Lose(Note),
+    Lose(VolumeEvent),
 }
 
 pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
@@ -76,7 +76,7 @@ pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
 }
 
 fn lose(reason: &'static str, message: &str) -> Step {
-    Step::Lose(Note::warning(reason, message))
+    Step::Lose(VolumeEvent::warning(reason, message))
 }
 
 /// The claim was bound: to a volume that still is its own?
@@ -110,13 +110,13 @@ fn take_named(
     }
     if storage::claim_ref(volume).is_some() {
         let message = format!("volume \"{name}\" already bound to a different claim.");
-        return Step::Wait(Some(Note::warning("FailedBinding", message)));
+        return Step::Wait(Some(VolumeEvent::warning("FailedBinding", message)));
     }
     match storage::fit(volume, claim) {
         Ok(()) => Step::Bind(volume.clone()),
         Err(misfit) => {
             let message = format!("Cannot bind to requested volume \"{name}\": {misfit}");
-            Step::Wait(Some(Note::warning("VolumeMismatch", message)))
+            Step::Wait(Some(VolumeEvent::warning("VolumeMismatch", message)))
         }
     }
 }
@@ -128,8 +128,8 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
         .as_deref()
         .is_some_and(storage::waits_for_consumer);
     match storage::suitable(claim, view.volumes.iter().cloned()) {
-        Suitable::Reserved(volume) => return Step::Bind(volume),
-        Suitable::Free(volumes) => {
+        MatchingVolumes::Reserved(volume) => return Step::Bind(volume),
+        MatchingVolumes::Free(volumes) => {
             // The scheduler chooses for a pod that it places. Of the others, the volume that can least besides is taken.
             let here = |volume: &Arc<PersistentVolume>| {
                 let node = view.node.as_ref();
@@ -150,7 +150,7 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
             changed.spec.get_or_insert_default().storage_class_name = Some(default.clone());
             Step::Change(changed)
         }
-        (None | Some(""), _) => Step::Wait(Some(Note::normal(
+        (None | Some(""), _) => Step::Wait(Some(VolumeEvent::normal(
             "FailedBinding",
             "no persistent volumes available for this claim and no storage class is set",
         ))),
@@ -160,7 +160,8 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
 
 /// No volume is there, so the class says who makes one, and when.
 fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View) -> Step {
-    let failed = |message: String| Step::Wait(Some(Note::warning("ProvisioningFailed", message)));
+    let failed =
+        |message: String| Step::Wait(Some(VolumeEvent::warning("ProvisioningFailed", message)));
     let Some(class) = &view.class else {
         return failed(format!("storageclass.storage.k8s.io \"{name}\" not found"));
     };
@@ -184,12 +185,12 @@ fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View
     }
 }
 
-fn waiting(pods: &[Arc<Pod>]) -> Note {
+fn waiting(pods: &[Arc<Pod>]) -> VolumeEvent {
     let unplaced = pods.iter().filter(|pod| node_name(pod).is_empty());
     let names: Vec<&str> = unplaced.map(|pod| pod.name()).collect();
     let message = match names.as_slice() {
         [] => {
-            return Note::normal(
+            return VolumeEvent::normal(
                 "WaitForFirstConsumer",
                 "waiting for first consumer to be created before binding",
             );
@@ -197,16 +198,16 @@ fn waiting(pods: &[Arc<Pod>]) -> Note {
         [name] => format!("waiting for pod {name} to be scheduled"),
         names => format!("waiting for pods {} to be scheduled", names.join(",")),
     };
-    Note::normal("WaitForPodScheduled", message)
+    VolumeEvent::normal("WaitForPodScheduled", message)
 }
 
-pub(super) fn provisioned_elsewhere(provisioner: &str) -> Note {
+pub(super) fn provisioned_elsewhere(provisioner: &str) -> VolumeEvent {
     let message = format!(
         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the \
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
          correctly registered."
     );
-    Note::normal("ExternalProvisioning", message)
+    VolumeEvent::normal("ExternalProvisioning", message)
 }
 
 /// The claim as its provisioner looks for it; nothing if it is so already.

@@ -39,8 +39,8 @@ fn step(claim: &PersistentVolumeClaim, view: &View) -> String {
     match next_step(claim, view) {
         Step::Bind(volume) => format!("bind {}", volume.name()),
         Step::Wait(None) => "wait".into(),
-        Step::Wait(Some(note)) => format!("{}: {}", note.reason, note.message),
-        Step::Lose(note) => note.reason.into(),
+        Step::Wait(Some(event)) => format!("{}: {}", event.reason, event.message),
+        Step::Lose(event) => event.reason.into(),
         Step::Provision(by) => format!("provision by {by}"),
         Step::Change(changed) => {
             let class = storage::claim_class(&changed).unwrap_or("-");

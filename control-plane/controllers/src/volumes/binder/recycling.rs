@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::Binder;
-use super::claim::Note;
+use super::claim::VolumeEvent;
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, is_controlled_by, is_terminal, owner_reference, phase};
 
@@ -44,7 +44,9 @@ impl Binder {
     pub(super) async fn recycle(&self, volume: &Arc<PersistentVolume>) -> Outcome {
         let Some(wanted) = recycler(volume) else {
             let message = "No recycler plugin found for the volume!";
-            return self.fail(volume, &Note::warning(REASON, message)).await;
+            return self
+                .fail(volume, &VolumeEvent::warning(REASON, message))
+                .await;
         };
         let key = ObjectKey::new(NAMESPACE, wanted.name());
         let Some(pod) = self.pods.get(&key) else {
@@ -73,12 +75,15 @@ impl Binder {
             // The pod's deletion makes room for the next one.
             Progress::Running | Progress::Foreign => Ok(()),
             Progress::Done => {
-                self.record(volume, &Note::normal("VolumeRecycled", "Volume recycled"));
+                self.record(
+                    volume,
+                    &VolumeEvent::normal("VolumeRecycled", "Volume recycled"),
+                );
                 self.unbind(volume).await
             }
             Progress::Failed(why) => {
                 let message = format!("Recycle failed: failed to recycle volume: {why}");
-                self.fail(volume, &Note::warning(REASON, message.clone()))
+                self.fail(volume, &VolumeEvent::warning(REASON, message.clone()))
                     .await?;
                 Err(Error::NotReady(message))
             }
@@ -97,7 +102,7 @@ impl Binder {
             return Ok(());
         }
         let message = format!("Volume is used by pods: {}", names.join(","));
-        self.record(volume, &Note::normal(REASON, message.clone()));
+        self.record(volume, &VolumeEvent::normal(REASON, message.clone()));
         Err(Error::NotReady(message))
     }
 
@@ -141,7 +146,7 @@ fn does_the_same(pod: &Pod, wanted: &Pod) -> bool {
         let spec = pod.spec.as_ref()?;
         let container = spec.containers.first()?;
         let volumes = spec.volumes.iter().flatten();
-        let place = volumes.map(|volume| {
+        let volumes_and_paths = volumes.map(|volume| {
             let path = volume.host_path.as_ref().map(|source| source.path.clone());
             (path, volume.nfs.clone())
         });
@@ -150,7 +155,7 @@ fn does_the_same(pod: &Pod, wanted: &Pod) -> bool {
             spec.containers.len(),
             image,
             args,
-            place.collect::<Vec<_>>(),
+            volumes_and_paths.collect::<Vec<_>>(),
         ))
     };
     work(pod) == work(wanted)

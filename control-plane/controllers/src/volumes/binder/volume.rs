@@ -3,7 +3,7 @@
 use api_client::storage::{self, reclaim_policy};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-use super::claim::Note;
+use super::claim::VolumeEvent;
 use crate::support::Meta;
 
 pub(super) use api_client::storage::volume_phase as phase;
@@ -26,7 +26,7 @@ pub(super) enum Step {
     /// The claim has another volume, and this one may serve others.
     Unbind,
     /// The volume is kept for a claim that cannot use it.
-    Misfit,
+    VolumeMismatch,
 }
 
 /// `claim` is the one that the volume is bound to, if it exists.
@@ -39,7 +39,7 @@ pub(super) fn next_step(volume: &PersistentVolume, claim: Option<&PersistentVolu
         return Step::Release;
     };
     match storage::volume_name(claim) {
-        None if !storage::is_of_same_mode(volume, claim) => Step::Misfit,
+        None if !storage::is_of_same_mode(volume, claim) => Step::VolumeMismatch,
         None => Step::Rest,
         Some(name) if name == volume.name() => Step::Enter(BOUND),
         Some(_) if is_provisioned(volume) && reclaim_policy(volume) == "Delete" => Step::Release,
@@ -51,21 +51,21 @@ fn is_provisioned(volume: &PersistentVolume) -> bool {
     volume.annotation(storage::PROVISIONED_BY).is_some()
 }
 
-/// Notes for the volume and for the claim.
-pub(super) fn misfit_notes(
+/// Events for the volume and for the claim.
+pub(super) fn mismatch_events(
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
-) -> (Note, Note) {
-    let note = |what: String| {
+) -> (VolumeEvent, VolumeEvent) {
+    let event = |what: String| {
         let message = format!("Cannot bind {what} due to incompatible volumeMode.");
-        Note::warning("VolumeMismatch", message)
+        VolumeEvent::warning("VolumeMismatch", message)
     };
     (
-        note(format!(
+        event(format!(
             "PersistentVolume to requested PersistentVolumeClaim \"{}\"",
             claim.name()
         )),
-        note(format!(
+        event(format!(
             "PersistentVolume \"{}\" to requested PersistentVolumeClaim",
             volume.name()
         )),
@@ -79,7 +79,7 @@ pub(super) enum Reclaim {
     LeaveAlone,
     /// Its files are deleted, and others may have it.
     Recycle,
-    Fail(Note),
+    Fail(VolumeEvent),
 }
 
 pub(super) fn reclaim(volume: &PersistentVolume) -> Reclaim {
@@ -93,7 +93,7 @@ pub(super) fn reclaim(volume: &PersistentVolume) -> Reclaim {
         "Retain" => Reclaim::LeaveAlone,
         "Recycle" => Reclaim::Recycle,
         "Delete" => deletion(volume),
-        _ => Reclaim::Fail(Note::warning(
+        _ => Reclaim::Fail(VolumeEvent::warning(
             "VolumeUnknownReclaimPolicy",
             "Volume has unrecognized PersistentVolumeReclaimPolicy",
         )),
@@ -115,7 +115,7 @@ fn deletion(volume: &PersistentVolume) -> Reclaim {
             volume.name()
         )
     };
-    Reclaim::Fail(Note::warning("VolumeFailedDelete", message))
+    Reclaim::Fail(VolumeEvent::warning("VolumeFailedDelete", message))
 }
 
 /// The volume without its binding; one that a user keeps for a claim stays kept for it.

@@ -25,7 +25,7 @@ fn a_volume_follows_its_claim() {
     check(of("u", "Retain"), none(), None, Step::Release);
     check(of("u", "Retain"), none(), names(""), Step::Rest);
     let block = Some(json!({"volumeMode": "Block"}));
-    check(of("u", "Retain"), none(), block, Step::Misfit);
+    check(of("u", "Retain"), none(), block, Step::VolumeMismatch);
     check(of("u", "Delete"), none(), names("v"), Step::Enter(BOUND));
     check(of("u", "Delete"), none(), names("other"), Step::Unbind);
     let made = || json!({storage::PROVISIONED_BY: "example.com/disk"});
@@ -41,7 +41,7 @@ fn the_policy_says_what_becomes_of_a_released_volume() {
         let found = match reclaim(&volume(spec, marks)) {
             Reclaim::LeaveAlone => None,
             Reclaim::Recycle => Some("recycle".into()),
-            Reclaim::Fail(note) => Some(format!("{}: {}", note.reason, note.message)),
+            Reclaim::Fail(event) => Some(format!("{}: {}", event.reason, event.message)),
         };
         assert_eq!(found.as_deref(), expect, "{policy} {source}");
     };

@@ -1,4 +1,4 @@
-//! Calls to the agent of a node, through the API's node proxy, and what its refusals mean.
+//! Calls to the agent of a node, through the API's node proxy, and what its rejections mean.
 
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// What a claim asks for, as agents read it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Wanted {
+pub(super) struct CreateVolumeRequest {
     pub(super) handle: String,
     pub(super) bytes: u64,
     pub(super) fs_type: String,
@@ -29,34 +29,34 @@ pub(super) struct Wanted {
 /// What an agent has made.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Made {
+pub(super) struct CreatedVolume {
     pub(super) bytes: i64,
     /// None: a raw device.
     pub(super) fs_type: Option<String>,
     pub(super) path: String,
-    /// Whether a volume that has grown can be used whole before it is mounted anew.
+    /// Whether a volume that has grown can be used whole before it is mounted again.
     pub(super) ready: bool,
 }
 
 /// Why there is no volume.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Refusal {
+pub(super) struct AgentError {
     message: String,
     is_of_the_node: bool,
 }
 
-impl Refusal {
+impl AgentError {
     /// Another node may do it.
-    pub(super) fn of_the_node(message: impl Into<String>) -> Refusal {
-        Refusal {
+    pub(super) fn of_the_node(message: impl Into<String>) -> AgentError {
+        AgentError {
             message: message.into(),
             is_of_the_node: true,
         }
     }
 
     /// No node can do it now, or it is not known whether this one has.
-    pub(super) fn of_all(message: impl Into<String>) -> Refusal {
-        Refusal {
+    pub(super) fn of_all(message: impl Into<String>) -> AgentError {
+        AgentError {
             message: message.into(),
             is_of_the_node: false,
         }
@@ -66,40 +66,44 @@ impl Refusal {
         self.is_of_the_node
     }
 
-    fn new(node: &Node, status: &Status) -> Refusal {
+    fn new(node: &Node, status: &Status) -> AgentError {
         let name = node.name();
         match status.code {
-            404 => Refusal::of_the_node(format!(
+            404 => AgentError::of_the_node(format!(
                 "the agent of node {name} is too old to make volumes: upgrade it"
             )),
-            // It lacks room, or a program.
-            507 | 409 => Refusal::of_the_node(format!("node {name}: {}", status.message)),
-            400 => Refusal::of_all(status.message.clone()),
+            // It lacks space, or a program.
+            507 | 409 => AgentError::of_the_node(format!("node {name}: {}", status.message)),
+            400 => AgentError::of_all(status.message.clone()),
             // If it made the volume all the same, that is found when the node is back: see `unused`.
             _ if !is_ready_node(node) => {
-                Refusal::of_the_node(format!("node {name} is not ready: {}", status.message))
+                AgentError::of_the_node(format!("node {name} is not ready: {}", status.message))
             }
-            _ => Refusal::of_all(format!("node {name}: {}", status.message)),
+            _ => AgentError::of_all(format!("node {name}: {}", status.message)),
         }
     }
 }
 
-impl Display for Refusal {
+impl Display for AgentError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-pub(super) async fn create(client: &Client, node: &Node, wanted: &Wanted) -> Result<Made, Refusal> {
+pub(super) async fn create(
+    client: &Client,
+    node: &Node,
+    wanted: &CreateVolumeRequest,
+) -> Result<CreatedVolume, AgentError> {
     let made = call(client, node.name(), "create", &json!(wanted)).await;
-    made.map_err(|status| Refusal::new(node, &status))
+    made.map_err(|status| AgentError::new(node, &status))
 }
 
-pub(super) async fn delete(client: &Client, node: &Node, handle: &str) -> Result<(), Refusal> {
+pub(super) async fn delete(client: &Client, node: &Node, handle: &str) -> Result<(), AgentError> {
     let deleted = call(client, node.name(), "delete", &json!({"handle": handle})).await;
     deleted
         .map(|_: Value| ())
-        .map_err(|status| Refusal::new(node, &status))
+        .map_err(|status| AgentError::new(node, &status))
 }
 
 /// Lets a volume have at least `bytes`.
@@ -107,7 +111,7 @@ pub(super) async fn expand(
     client: &Client,
     volume: &PersistentVolume,
     bytes: u64,
-) -> Result<Made, Status> {
+) -> Result<CreatedVolume, Status> {
     let node = node_of(volume).unwrap_or_default();
     let asked = json!({"handle": handle_of(volume), "bytes": bytes});
     call(client, node, "expand", &asked).await
@@ -126,14 +130,14 @@ async fn call<T: for<'a> Deserialize<'a>>(
         "application/json",
         body.to_string().into(),
     );
-    let answer = tokio::time::timeout(LIMIT, asked)
+    let result = tokio::time::timeout(LIMIT, asked)
         .await
         .unwrap_or_else(|_| {
             Err(Status::service_unavailable(
-                "the agent did not answer in time",
+                "timed out waiting for the node's agent",
             ))
         })?;
-    serde_json::from_slice(&answer).map_err(|error| Status::internal_error(error.to_string()))
+    serde_json::from_slice(&result).map_err(|error| Status::internal_error(error.to_string()))
 }
 
 #[cfg(test)]
@@ -147,10 +151,10 @@ mod tests {
             let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": null});
             let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [condition]}});
             let node = serde_json::from_value(node).expect("a node");
-            let refusal =
-                Refusal::new(&node, &Status::new(code, Reason::Unknown, "why".to_owned()));
+            let failure =
+                AgentError::new(&node, &Status::new(code, Reason::Unknown, "why".to_owned()));
             assert_eq!(
-                (refusal.is_of_the_node(), refusal.to_string().as_str()),
+                (failure.is_of_the_node(), failure.to_string().as_str()),
                 expect
             );
         };

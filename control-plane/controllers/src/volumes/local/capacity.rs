@@ -1,6 +1,6 @@
-//! CSIStorageCapacity objects, one for each node and class: from them the scheduler knows where a claim finds room.
+//! CSIStorageCapacity objects, one for each node and class: from them the scheduler knows where a claim fits.
 //!
-//! Agents tell their room as an annotation of their node. The same look at a node finds the volumes that nobody needs.
+//! Agents report their free capacity as an annotation of their node. The same look at a node finds the volumes that nobody needs.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::volumes::provision::size;
 const NAMESPACE: &str = "kube-system";
 /// As external-provisioner marks what it keeps.
 const DRIVER_LABEL: &str = "csi.storage.k8s.io/drivername";
-/// Where agents tell how many bytes new volumes may take.
-const ROOM: &str = "local.xebec.io/room";
+/// Where agents report how many bytes new volumes may take.
+const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
 /// The index of capacities by their node's host name.
 const BY_HOST: &str = "local volumes by host name";
 
@@ -116,18 +116,18 @@ impl Capacity {
 }
 
 fn tolerate<T>(
-    answer: Result<T, api_machinery::Status>,
+    result: Result<T, api_machinery::Status>,
     is_fine: fn(&api_machinery::Status) -> bool,
 ) -> Outcome {
-    match answer {
+    match result {
         Err(status) if !is_fine(&status) => Err(status.into()),
         _ => Ok(()),
     }
 }
 
 /// Bytes that new volumes may take on the node; nothing if its agent makes none.
-pub(super) fn room(node: &Node) -> Option<u64> {
-    node.annotation(ROOM)?.parse().ok()
+pub(super) fn free_bytes(node: &Node) -> Option<u64> {
+    node.annotation(CAPACITY_ANNOTATION)?.parse().ok()
 }
 
 fn host(capacity: &CSIStorageCapacity) -> Option<String> {
@@ -136,7 +136,7 @@ fn host(capacity: &CSIStorageCapacity) -> Option<String> {
 }
 
 fn capacity(node: &Node, class: &StorageClass) -> Option<CSIStorageCapacity> {
-    let room = i64::try_from(room(node)?).ok()?;
+    let free_bytes = i64::try_from(free_bytes(node)?).ok()?;
     let own = hex::encode(Sha256::digest(format!("{}/{}", class.name(), node.name())));
     let host = (HOSTNAME.to_owned(), node.name().to_owned());
     Some(CSIStorageCapacity {
@@ -147,7 +147,7 @@ fn capacity(node: &Node, class: &StorageClass) -> Option<CSIStorageCapacity> {
             ..ObjectMeta::default()
         },
         storage_class_name: class.name().into(),
-        capacity: Some(size(room)),
+        capacity: Some(size(free_bytes)),
         node_topology: Some(LabelSelector {
             match_labels: Some([host].into()),
             ..LabelSelector::default()
@@ -162,7 +162,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_tells_its_room_or_has_none() {
+    fn a_node_reports_its_capacity_or_has_none() {
         let check = |annotations: serde_json::Value, expect: Option<&str>| {
             let node = json!({"metadata": {"name": "n", "annotations": annotations}});
             let node = serde_json::from_value(node).expect("a node");
@@ -176,9 +176,9 @@ mod tests {
                 expect.map(|_| "n")
             );
         };
-        check(json!({ROOM: "3221225472"}), Some("3Gi"));
-        check(json!({ROOM: "0"}), Some("0"));
-        check(json!({ROOM: "much"}), None);
+        check(json!({CAPACITY_ANNOTATION: "3221225472"}), Some("3Gi"));
+        check(json!({CAPACITY_ANNOTATION: "0"}), Some("0"));
+        check(json!({CAPACITY_ANNOTATION: "much"}), None);
         check(json!({}), None);
     }
 }

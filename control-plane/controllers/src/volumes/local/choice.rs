@@ -10,15 +10,15 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use super::agent::{Made, Refusal, Wanted};
-use super::capacity::room;
+use super::agent::{AgentError, CreateVolumeRequest, CreatedVolume};
+use super::capacity::free_bytes;
 use super::{HOSTNAME, NAME};
 use crate::support::{Meta, is_ready_node};
 use crate::volumes::provision;
 
 /// Parameters that choose the file system: upstream's, and the older one.
 const FS_TYPE: [&str; 2] = ["csi.storage.k8s.io/fstype", "fstype"];
-/// The attribute of a volume that says where its data lie on the node.
+/// The attribute of a volume that says where its data is on the node.
 pub(super) const PATH: &str = "path";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -26,16 +26,16 @@ const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 pub(super) fn wanted(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
-) -> Result<Wanted, Refusal> {
+) -> Result<CreateVolumeRequest, AgentError> {
     let spec = claim.spec.clone().unwrap_or_default();
     let modes = spec.access_modes.unwrap_or_default();
     if let Some(mode) = modes.iter().find(|m| !ACCESS_MODES.contains(&m.as_str())) {
-        return Err(Refusal::of_all(format!(
+        return Err(AgentError::of_all(format!(
             "access mode {mode} is not possible: a local volume is on one node, so ReadWriteOnce or ReadWriteOncePod"
         )));
     }
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        return Err(Refusal::of_all(
+        return Err(AgentError::of_all(
             "a local volume cannot be made from a snapshot or another claim",
         ));
     }
@@ -45,13 +45,13 @@ pub(super) fn wanted(
         .find(|name| !FS_TYPE.contains(&name.as_str()))
     {
         let known = FS_TYPE[0];
-        return Err(Refusal::of_all(format!(
+        return Err(AgentError::of_all(format!(
             "unknown parameter \"{name}\": {known} is known"
         )));
     }
     let fs_type = FS_TYPE.iter().find_map(|name| parameters.get(*name));
     let bytes = storage::requested(claim).value();
-    Ok(Wanted {
+    Ok(CreateVolumeRequest {
         handle: provision::volume_name(claim),
         bytes: u64::try_from(bytes).unwrap_or_default(),
         fs_type: fs_type.cloned().unwrap_or_default(),
@@ -60,28 +60,28 @@ pub(super) fn wanted(
     })
 }
 
-/// The node with the most room, among those that the class allows.
+/// The node with the most free capacity, among those that the class allows.
 pub(super) fn node(
     nodes: Vec<Arc<Node>>,
     class: &StorageClass,
     bytes: u64,
-) -> Result<Arc<Node>, Refusal> {
+) -> Result<Arc<Node>, AgentError> {
     let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
     let suits = |node: &Arc<Node>| {
         let is_open = node.spec.as_ref().and_then(|s| s.unschedulable) != Some(true);
         is_open
             && is_ready_node(node)
-            && (topologies.is_empty() || topologies.iter().any(|t| lies_in(node, t)))
-            && room(node).is_some_and(|room| room >= bytes)
+            && (topologies.is_empty() || topologies.iter().any(|t| is_in_topology(node, t)))
+            && free_bytes(node).is_some_and(|free_bytes| free_bytes >= bytes)
     };
     let found = nodes
         .into_iter()
         .filter(suits)
-        .max_by_key(|node| room(node));
-    found.ok_or_else(|| Refusal::of_all("no node has enough free storage"))
+        .max_by_key(|node| free_bytes(node));
+    found.ok_or_else(|| AgentError::of_all("no node has enough free storage"))
 }
 
-fn lies_in(node: &Node, term: &TopologySelectorTerm) -> bool {
+fn is_in_topology(node: &Node, term: &TopologySelectorTerm) -> bool {
     let mut all = term.match_label_expressions.iter().flatten();
     all.all(|wanted| {
         let label = node.labels().get(&wanted.key);
@@ -90,7 +90,11 @@ fn lies_in(node: &Node, term: &TopologySelectorTerm) -> bool {
 }
 
 /// Where the volume is, for the PersistentVolume.
-pub(super) fn place(node: &Node, wanted: &Wanted, made: &Made) -> PersistentVolumeSpec {
+pub(super) fn volume_spec(
+    node: &Node,
+    wanted: &CreateVolumeRequest,
+    made: &CreatedVolume,
+) -> PersistentVolumeSpec {
     // Agents keep this label at their node's name, by which the volume's node is found again.
     let hostname = NodeSelectorRequirement {
         key: HOSTNAME.into(),
@@ -137,8 +141,8 @@ mod tests {
             json_patch::merge(&mut claim["spec"], &spec);
             let claim = serde_json::from_value(claim).expect("a claim");
             let found = wanted(&claim, &class(json!({ "parameters": parameters })));
-            let found = found.map_err(|refusal| refusal.to_string());
-            let expect = expect.map(|(fs_type, block)| Wanted {
+            let found = found.map_err(|failure| failure.to_string());
+            let expect = expect.map(|(fs_type, block)| CreateVolumeRequest {
                 handle: "pvc-u".into(),
                 bytes: 1 << 30,
                 fs_type: fs_type.into(),
@@ -171,10 +175,10 @@ mod tests {
     }
 
     #[test]
-    fn the_node_with_the_most_room_gets_what_nobody_chose_a_node_for() {
-        let node = |name: &str, zone: &str, room: &str| {
+    fn the_node_with_the_most_capacity_gets_what_nobody_chose_a_node_for() {
+        let node = |name: &str, zone: &str, free_bytes: &str| {
             let node = json!({
-                "metadata": {"name": name, "labels": {"zone": zone}, "annotations": {"local.xebec.io/room": room}},
+                "metadata": {"name": name, "labels": {"zone": zone}, "annotations": {"local.xebec.io/room": free_bytes}},
                 "status": {"conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": null}]},
             });
             Arc::new(serde_json::from_value::<Node>(node).expect("a node"))

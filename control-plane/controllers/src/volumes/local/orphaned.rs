@@ -21,7 +21,7 @@ const BY_NODE: &str = "local volumes by node";
 /// An agent names a deleted volume for a moment longer.
 const GRACE: Duration = Duration::from_secs(5);
 /// Events expire after an hour.
-const REPEAT: Duration = Duration::from_secs(1800);
+const EVENT_INTERVAL: Duration = Duration::from_secs(1800);
 /// An event's message holds 1 KiB.
 const MAX_NAMED: usize = 8;
 
@@ -69,7 +69,7 @@ impl Orphaned {
         if at <= now {
             self.recorder
                 .record(node, EventType::Warning, "OrphanedVolume", message.clone());
-            at = now + REPEAT;
+            at = now + EVENT_INTERVAL;
         }
         due.insert(name, (message, at));
         self.queue.add_after(key.clone(), at - now);

@@ -50,11 +50,11 @@ pub(super) async fn clear(
             }
         }
         let deleted = agent::delete(client, node, handle).await;
-        deleted.map_err(|refusal| Error::NotReady(refusal.to_string()))?;
+        deleted.map_err(|failure| Error::NotReady(failure.to_string()))?;
         tracing::info!(
             node = node.name(),
             handle,
-            "deleted a volume that nobody had asked for any more"
+            "deleted a local volume that has no claim or PersistentVolume"
         );
     }
     Ok(())

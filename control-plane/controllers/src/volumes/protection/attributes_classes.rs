@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
-use super::{follow, is_unsettled, settle};
+use super::{is_unsettled, settle, watch};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
@@ -19,7 +19,7 @@ const BY_CLASS: &str = "by attributes class";
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     Arc::new(AttributesClasses {
         context: context.clone(),
-        classes: follow(context, queue, FINALIZER),
+        classes: watch(context, queue, FINALIZER),
         claims: users(context, queue, of_claim),
         volumes: users(context, queue, of_volume),
     })

@@ -103,8 +103,8 @@ impl Claims {
 
 /// Whether the pod keeps a deleted claim.
 ///
-/// A pod that waits for a node does so only if it stands alone: nobody would make it anew with another claim. One that has
-/// a controller does not, as upstream, so that a StatefulSet whose pod cannot be placed is mended by deleting the claim.
+/// A pod that waits for a node does so only if it stands alone: nobody would recreate it with another claim. One that has
+/// a controller does not, as upstream, so that a StatefulSet whose pod cannot be placed is fixed by deleting the claim.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let is_placed = !node_name(pod).is_empty();
     let waits_alone = !pod.is_deleting() && controller_of(pod).is_none();
@@ -152,7 +152,7 @@ mod tests {
         check(true, "waits alone", alone(), "", named.clone());
         check(
             false,
-            "waits, and would be made anew",
+            "waits, and would be recreated",
             controlled.clone(),
             "",
             named.clone(),

@@ -7,7 +7,7 @@ use api_client::{Informer, ObjectKey};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use super::{follow, is_unsettled, settle};
+use super::{is_unsettled, settle, watch};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 
@@ -16,7 +16,7 @@ const FINALIZER: &str = "kubernetes.io/pv-protection";
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     Arc::new(Volumes {
         context: context.clone(),
-        volumes: follow(context, queue, FINALIZER),
+        volumes: watch(context, queue, FINALIZER),
     })
 }
 

@@ -40,10 +40,10 @@ fn attached() -> Value {
     attachment("2026-01-01T11:00:00Z", json!({"attached": true}))
 }
 
-fn view(node: Value, needed: bool, attachment: Option<Value>) -> View {
+fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
     let node: Option<Arc<Node>> = serde_json::from_value(node).ok().map(Arc::new);
     let needed = needed.then(|| {
-        let needed = Needed {
+        let needed = DesiredVolume {
             volume: volume(),
             pods: vec![pod("ns", "p")],
             elsewhere: Vec::new(),
@@ -51,7 +51,7 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> View {
         (volume().attachment("n"), needed)
     });
     let attachment = attachment.map(|a| serde_json::from_value(a).expect("an attachment"));
-    View {
+    NodeState {
         now: NOW.parse().expect("a time"),
         exists: node.is_some(),
         node,
@@ -61,19 +61,19 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> View {
 }
 
 /// The plan in words.
-fn told(view: &View, memory: &mut Memory) -> String {
+fn recorded(view: &NodeState, memory: &mut ReconcilerState) -> String {
     let plan = plan(view, memory);
     let mut words: Vec<String> = plan.attach.iter().map(|_| "attach".into()).collect();
     let detach = |d: &Detach| if d.by_force { "force" } else { "detach" };
     words.extend(plan.detach.iter().map(|d| detach(d).into()));
     words.extend(plan.attached.iter().map(|_| "report".into()));
     words.extend(plan.again.map(|at| format!("at {}", at.strftime("%H:%M"))));
-    words.extend(plan.notices.into_iter().map(|notice| notice.message));
+    words.extend(plan.events.into_iter().map(|notice| notice.message));
     words.join("; ")
 }
 
-fn check(view: View, expect: &str) {
-    assert_eq!(told(&view, &mut Memory::default()), expect);
+fn check(view: NodeState, expect: &str) {
+    assert_eq!(recorded(&view, &mut ReconcilerState::default()), expect);
 }
 
 #[test]
@@ -117,12 +117,12 @@ fn pods_are_told_why_they_wait() {
             Some(attachment(NOW, status)),
         )
     };
-    let mut memory = Memory::default();
+    let mut memory = ReconcilerState::default();
     let expect = "AttachVolume.Attach failed for volume \"pv\" : no such disk";
-    assert_eq!(told(&failed(NOW), &mut memory), expect);
-    assert_eq!(told(&failed(NOW), &mut memory), "", "once");
+    assert_eq!(recorded(&failed(NOW), &mut memory), expect);
+    assert_eq!(recorded(&failed(NOW), &mut memory), "", "once");
     let again = failed("2026-01-01T12:00:05Z");
-    assert_eq!(told(&again, &mut memory), expect, "it was tried again");
+    assert_eq!(recorded(&again, &mut memory), expect, "it was tried again");
 }
 
 #[test]
@@ -131,15 +131,15 @@ fn a_volume_for_one_node_waits_until_the_other_has_lost_it() {
         let mut view = view(node("True", false, false), true, None);
         for needed in view.needed.values_mut() {
             let pods = pods.clone();
-            needed.elsewhere = vec![Elsewhere { is_attached, pods }];
+            needed.elsewhere = vec![OtherAttachment { is_attached, pods }];
         }
         let expect = match expect {
             "" => String::new(),
             why => format!("Multi-Attach error for volume \"pv\" {why}"),
         };
-        let mut memory = Memory::default();
-        assert_eq!(told(&view, &mut memory), expect);
-        assert_eq!(told(&view, &mut memory), "", "once");
+        let mut memory = ReconcilerState::default();
+        assert_eq!(recorded(&view, &mut memory), expect);
+        assert_eq!(recorded(&view, &mut memory), "", "once");
     };
     check(false, vec![], "");
     check(
@@ -169,14 +169,18 @@ fn a_volume_for_one_node_waits_until_the_other_has_lost_it() {
 fn a_volume_leaves_its_node_when_it_is_unmounted_or_the_node_is_lost() {
     // Minutes since the pod has gone.
     let check = |node: Value, exists: bool, minutes: i64, expect: &str| {
-        let mut memory = Memory::default();
+        let mut memory = ReconcilerState::default();
         let mut view = view(node.clone(), false, Some(attached()));
         view.exists = exists;
         let now = view.now;
         view.now = now - SignedDuration::from_mins(minutes);
         plan(&view, &mut memory);
         view.now = now;
-        assert_eq!(told(&view, &mut memory), expect, "{node} after {minutes}");
+        assert_eq!(
+            recorded(&view, &mut memory),
+            expect,
+            "{node} after {minutes}"
+        );
     };
     check(node("True", true, false), true, 0, "detach");
     check(node("True", true, true), true, 0, "report");
@@ -209,6 +213,6 @@ fn volumes_of_other_kinds_stay_in_the_status() {
     let mut node = node("True", false, false);
     node["status"]["volumesAttached"] =
         json!([{"name": "kubernetes.io/iscsi/a:b:0", "devicePath": "/dev/x"}]);
-    let plan = plan(&view(node, false, None), &mut Memory::default());
+    let plan = plan(&view(node, false, None), &mut ReconcilerState::default());
     assert_eq!(plan.attached[0].device_path, "/dev/x");
 }

@@ -21,14 +21,14 @@ pub(super) struct Zone {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Neighbours {
+pub(super) struct ZoneStates {
     /// The zone of each node and whether it is up; none for nodes that do not count.
     nodes: HashMap<String, Option<(String, bool)>>,
     zones: HashMap<String, Zone>,
     up: usize,
 }
 
-impl Neighbours {
+impl ZoneStates {
     pub(super) fn apply(&mut self, change: &Change<Node>) {
         let node = change.object();
         if let Some(Some((zone, is_up))) = self.nodes.remove(node.name()) {

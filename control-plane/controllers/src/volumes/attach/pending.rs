@@ -10,10 +10,10 @@ type Pair = (String, String);
 
 /// By the attachments' names.
 #[derive(Default)]
-pub(super) struct Underway(Mutex<HashMap<String, Pair>>);
+pub(super) struct PendingAttachments(Mutex<HashMap<String, Pair>>);
 
-impl Underway {
-    /// Takes note of an attachment that is about to be made. False if the volume is on its way to another node, or if the
+impl PendingAttachments {
+    /// Records an attachment that is about to be made. False if the volume is on its way to another node, or if the
     /// informer shows by now that it is not free.
     pub(super) fn begin(
         &self,
@@ -51,14 +51,14 @@ mod tests {
 
     #[test]
     fn a_volume_is_on_its_way_to_one_node() {
-        let underway = Underway::default();
-        assert!(underway.begin("v-a", "v", "a", || true));
-        assert!(underway.begin("v-a", "v", "a", || true), "tried again");
-        assert!(!underway.begin("v-b", "v", "b", || true));
-        assert!(underway.begin("w-b", "w", "b", || true));
-        assert_eq!(underway.of_node("a"), ["v-a"]);
-        underway.end("v-a");
-        assert!(!underway.begin("v-b", "v", "b", || false), "it is attached");
-        assert!(underway.begin("v-b", "v", "b", || true));
+        let pending = PendingAttachments::default();
+        assert!(pending.begin("v-a", "v", "a", || true));
+        assert!(pending.begin("v-a", "v", "a", || true), "tried again");
+        assert!(!pending.begin("v-b", "v", "b", || true));
+        assert!(pending.begin("w-b", "w", "b", || true));
+        assert_eq!(pending.of_node("a"), ["v-a"]);
+        pending.end("v-a");
+        assert!(!pending.begin("v-b", "v", "b", || false), "it is attached");
+        assert!(pending.begin("v-b", "v", "b", || true));
     }
 }

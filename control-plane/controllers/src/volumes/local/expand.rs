@@ -11,23 +11,23 @@ use super::{NAME, agent};
 use crate::context::Context;
 use crate::error::Outcome;
 use crate::support::Meta;
-use crate::volumes::growth::{self, Stage};
+use crate::volumes::expansion::{self, Stage};
 
-/// The node has no such room.
+/// The node has too little free space.
 const INSUFFICIENT_STORAGE: u16 = 507;
 
-/// Answers whether the volume has grown; if not, it is to be tried again.
-pub(super) async fn grow(
+/// Returns whether the volume has grown; if not, it is to be tried again.
+pub(super) async fn expand(
     context: &Context,
     claim: &Arc<PersistentVolumeClaim>,
     volume: &PersistentVolume,
     wanted: Quantity,
 ) -> Outcome<bool> {
-    let told = |event_type, reason: &str, message: String| {
+    let record = |event_type, reason: &str, message: String| {
         context.recorder.record(claim, event_type, reason, message);
     };
     let begins = format!("External resizer is resizing volume {}", volume.name());
-    told(EventType::Normal, "Resizing", begins);
+    record(EventType::Normal, "Resizing", begins);
     let bytes = u64::try_from(wanted.value()).unwrap_or_default();
     match agent::expand(&context.client, volume, bytes).await {
         Ok(made) => {
@@ -39,7 +39,7 @@ pub(super) async fn grow(
             }
             write_status(context, claim, size, &Stage::Done).await?;
             let message = "Resize volume succeeded".to_owned();
-            told(EventType::Normal, "VolumeResizeSuccessful", message);
+            record(EventType::Normal, "VolumeResizeSuccessful", message);
             Ok(true)
         }
         Err(status) => {
@@ -48,12 +48,12 @@ pub(super) async fn grow(
                 volume.name(),
                 status.message
             );
-            told(EventType::Warning, "VolumeResizeFailed", message);
+            record(EventType::Warning, "VolumeResizeFailed", message);
             if status.code == INSUFFICIENT_STORAGE {
                 let stage = Stage::Infeasible(status.message);
                 write_status(context, claim, wanted, &stage).await?;
             }
-            // There may be room later.
+            // There may be space later.
             Ok(false)
         }
     }
@@ -75,7 +75,7 @@ async fn write_status(
     size: Quantity,
     stage: &Stage,
 ) -> Outcome {
-    let status = Some(growth::status(claim, size, stage, context.now()));
+    let status = Some(expansion::status(claim, size, stage, context.now()));
     if status == claim.status {
         return Ok(());
     }

@@ -6,32 +6,32 @@ use std::collections::HashSet;
 use parking_lot::Mutex;
 
 #[derive(Default)]
-pub(super) struct Holds(Mutex<HashSet<String>>);
+pub(super) struct VolumeLocks(Mutex<HashSet<String>>);
 
 /// Keeps others away from a volume until it is dropped.
-pub(super) struct Hold<'a> {
-    holds: &'a Holds,
+pub(super) struct VolumeLock<'a> {
+    locks: &'a VolumeLocks,
     volume: String,
 }
 
-impl Holds {
+impl VolumeLocks {
     pub(super) fn has(&self, volume: &str) -> bool {
         self.0.lock().contains(volume)
     }
 
     /// Nothing if somebody else was faster.
-    pub(super) fn take(&self, volume: &str) -> Option<Hold<'_>> {
+    pub(super) fn take(&self, volume: &str) -> Option<VolumeLock<'_>> {
         let is_first = self.0.lock().insert(volume.to_owned());
-        is_first.then(|| Hold {
-            holds: self,
+        is_first.then(|| VolumeLock {
+            locks: self,
             volume: volume.to_owned(),
         })
     }
 }
 
-impl Drop for Hold<'_> {
+impl Drop for VolumeLock<'_> {
     fn drop(&mut self) {
-        self.holds.0.lock().remove(&self.volume);
+        self.locks.0.lock().remove(&self.volume);
     }
 }
 
@@ -41,11 +41,11 @@ mod tests {
 
     #[test]
     fn a_volume_is_held_by_one_at_a_time() {
-        let holds = Holds::default();
-        let hold = holds.take("v");
-        assert!(hold.is_some() && holds.has("v"));
-        assert!(holds.take("v").is_none());
+        let locks = VolumeLocks::default();
+        let hold = locks.take("v");
+        assert!(hold.is_some() && locks.has("v"));
+        assert!(locks.take("v").is_none());
         drop(hold);
-        assert!(holds.take("v").is_some());
+        assert!(locks.take("v").is_some());
     }
 }

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use tokio::time::sleep;
 
-use super::{Told, recycling, volume};
+use super::{LastEvents, recycling, volume};
 use crate::context::{Context, Queue};
 use crate::support::{Meta, node_name};
 
@@ -20,17 +20,17 @@ const UNBOUND: &str = "unbound by class";
 /// Index: the volume that a claim names.
 const BY_VOLUME: &str = "by volume";
 /// The value of [`UNBOUND`] for claims that say nothing of a class, which differ from those that want none.
-const UNSAID: &str = "?";
+const NO_CLASS: &str = "?";
 /// A pod that has no node by then has trouble, and its claim says that it waits for it.
 const SCHEDULING_TIME: Duration = Duration::from_secs(15);
 /// Events are kept for an hour. Whoever asks later why a claim waits finds them renewed.
 const RENEWAL: Duration = Duration::from_secs(45 * 60);
 
-pub(super) fn follow(context: &Context, queue: &Queue, told: &Told) {
+pub(super) fn watch(context: &Context, queue: &Queue, last_events: &LastEvents) {
     let claims = context.informer::<PersistentVolumeClaim>();
     claims.add_index(UNBOUND, |claim| match claim.annotation(BIND_COMPLETED) {
         Some(_) => Vec::new(),
-        None => vec![storage::claim_class(claim).unwrap_or(UNSAID).to_owned()],
+        None => vec![storage::claim_class(claim).unwrap_or(NO_CLASS).to_owned()],
     });
     claims.add_index(BY_VOLUME, |claim| {
         let volume = storage::volume_name(claim);
@@ -49,17 +49,17 @@ pub(super) fn follow(context: &Context, queue: &Queue, told: &Told) {
     on_volumes(&claims, &volumes, queue);
     on_classes(context, &claims, queue);
     on_pods(context, &claims, queue);
-    let (queue, told) = (queue.clone(), told.clone());
+    let (queue, last_events) = (queue.clone(), last_events.clone());
     context.keep_running("persistentvolume-binder-timer", move || {
-        renew(queue.clone(), told.clone())
+        renew(queue.clone(), last_events.clone())
     });
 }
 
 /// Looks at the claims that wait again and again.
-async fn renew(queue: Queue, told: Told) -> Result<(), Infallible> {
+async fn renew(queue: Queue, last_events: LastEvents) -> Result<(), Infallible> {
     loop {
         sleep(RENEWAL).await;
-        let waiting = std::mem::take(&mut *told.lock());
+        let waiting = std::mem::take(&mut *last_events.lock());
         waiting.into_keys().for_each(|key| queue.add(key));
     }
 }
@@ -102,7 +102,7 @@ fn on_volumes(
             let class = storage::volume_class(volume);
             concerned.extend(claims.by_index(UNBOUND, class));
             if class.is_empty() {
-                concerned.extend(claims.by_index(UNBOUND, UNSAID));
+                concerned.extend(claims.by_index(UNBOUND, NO_CLASS));
             }
         }
         for claim in concerned {
@@ -120,7 +120,7 @@ fn on_classes(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue
         };
         let mut waiting = claims.by_index(UNBOUND, class.name());
         if storage::is_default_class(class) {
-            waiting.extend(claims.by_index(UNBOUND, UNSAID));
+            waiting.extend(claims.by_index(UNBOUND, NO_CLASS));
         }
         for claim in waiting {
             queue.add(ObjectKey::of(claim.as_ref()));

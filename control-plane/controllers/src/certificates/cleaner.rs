@@ -1,4 +1,6 @@
 //! Deletes certificate requests that have served, or that nobody acted on.
+//!
+//! Upstream: `pkg/controller/certificates/cleaner`.
 
 use std::sync::Arc;
 
@@ -11,27 +13,27 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::Meta;
 
-const DECIDED: SignedDuration = SignedDuration::from_secs(3600);
+const DECIDED_EXPIRATION: SignedDuration = SignedDuration::from_secs(3600);
 const PENDING: SignedDuration = SignedDuration::from_secs(24 * 3600);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let requests = context.informer::<CertificateSigningRequest>();
     enqueue_on_change(&requests, queue);
-    Arc::new(Cleaning {
+    Arc::new(CsrCleaner {
         context: context.clone(),
         queue: queue.clone(),
         requests,
     })
 }
 
-struct Cleaning {
+struct CsrCleaner {
     context: Context,
     queue: Queue,
     requests: Informer<CertificateSigningRequest>,
 }
 
 #[async_trait]
-impl Controller for Cleaning {
+impl Controller for CsrCleaner {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(request) = self.requests.get(key) else {
             return Ok(());
@@ -67,7 +69,11 @@ fn expiry(request: &CertificateSigningRequest) -> Timestamp {
         .flatten();
     let decided = conditions
         .filter(|c| matches!(c.type_.as_str(), "Approved" | "Denied" | "Failed"))
-        .filter_map(|c| c.last_update_time.as_ref().map(|t| t.0 + DECIDED))
+        .filter_map(|c| {
+            c.last_update_time
+                .as_ref()
+                .map(|t| t.0 + DECIDED_EXPIRATION)
+        })
         .min();
     decided.unwrap_or_else(|| request.created() + PENDING)
 }
