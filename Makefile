@@ -16,9 +16,11 @@ CARGO_TARGET_DIR ?= $(HOME)/.cache/xebec/target
 # RocksDB is compiled once into this folder and linked from there.
 XEBEC_ROCKSDB_CACHE ?= $(HOME)/.cache/xebec/rocksdb
 export DATA_DIR CARGO_TARGET_DIR XEBEC_ROCKSDB_CACHE
-# `release` is what is shipped, `quick` is built sooner; override with `make up PROFILE=release`.
+# `release` is what is shipped, `perf` is for measuring, `quick` is built soonest; override with `make up PROFILE=release`.
 PROFILE = release
 up ha: export PROFILE = quick
+# With any test among the targets, dependencies get the features that tests need, and `make test` does not compile them again.
+TARGETS_quick = --workspace --test tidy
 
 root:
 	@[ "$$(id -u)" = 0 ] || { echo "error: this runs containers and needs root. Try: sudo make $(MAKECMDGOALS)" >&2; exit 1; }
@@ -48,7 +50,7 @@ kubectl: setup
 
 build: setup
 	@echo "==> Building xebec, profile $(PROFILE)"
-	@cargo build --profile $(PROFILE) --locked --bin xebec
+	@cargo build --profile $(PROFILE) --locked --bin xebec $(TARGETS_$(PROFILE))
 
 package: setup
 	@packaging/package.sh

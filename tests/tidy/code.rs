@@ -1,0 +1,129 @@
+//! The shape of source files, typed errors, and functions that nobody calls.
+
+use std::collections::HashMap;
+
+use crate::{files, identifiers, report};
+
+/// No file is longer; most are much shorter.
+const MAX_LINES: usize = 600;
+
+/// Where an error may be a `String`, because its text is upstream's and goes to a client as it is.
+const UPSTREAM_TEXTS: &[&str] = &[
+    "control-plane/admission/src/interfaces.rs",
+    "control-plane/admission/src/plugins/",
+    "control-plane/api-server/src/loopback/equivalents.rs",
+    "control-plane/api-server/src/registry/conversion/webhook.rs",
+    "control-plane/api-server/src/registry/manager_versions.rs",
+    "control-plane/api-server/src/registry/types",
+    "control-plane/cel/src/functions/",
+    "control-plane/cel/src/regexp/translate.rs",
+    "control-plane/cel/src/value/json.rs",
+    "control-plane/controllers/src/autoscaling",
+    "control-plane/controllers/src/certificates/request.rs",
+    "control-plane/machinery/src/apply",
+    "control-plane/machinery/src/kind.rs",
+    "control-plane/machinery/src/schema/json/syntax.rs",
+    "control-plane/scheduler/src/plugins/volume_",
+    "control-plane/scheduler/src/storage/",
+    "control-plane/structural/src/field_path.rs",
+    "control-plane/structural/src/review.rs",
+    "control-plane/structural/src/scale.rs",
+    "control-plane/structural/src/schema/expression.rs",
+    "control-plane/structural/src/validation/expressions.rs",
+    "control-plane/validation/src/",
+];
+
+#[test]
+fn files_are_small() {
+    report(files(&[".rs"]).into_iter().filter_map(|file| {
+        let lines = file.text.lines().count();
+        (lines > MAX_LINES).then(|| format!("{}: {lines} lines, at most {MAX_LINES}", file.path))
+    }));
+}
+
+#[test]
+fn files_say_what_they_are() {
+    let all = files(&[".rs"]).into_iter();
+    let silent = all.filter(|file| !file.text.starts_with("//!"));
+    report(silent.map(|file| format!("{}: does not begin with //! lines", file.path)));
+}
+
+#[test]
+fn modules_are_beside_their_folders() {
+    let all = files(&[".rs"]).into_iter();
+    let old = all.filter(|file| file.path.ends_with("/mod.rs"));
+    report(old.map(|file| format!("{}: write foo.rs beside foo/", file.path)));
+}
+
+/// Each further program would be linked by itself, and would run outside the sandbox of `.config/nextest.toml`.
+#[test]
+fn one_program_holds_the_whole_system_tests() {
+    let all = files(&[".rs"]).into_iter();
+    let apart = all.filter(|file| {
+        file.path.starts_with("tests/tests/") && !file.path.starts_with("tests/tests/system/")
+    });
+    report(apart.map(|file| format!("{}: make it a module of tests/tests/system", file.path)));
+}
+
+#[test]
+fn errors_are_typed() {
+    let mut findings = Vec::new();
+    for file in files(&[".rs"]) {
+        if UPSTREAM_TEXTS
+            .iter()
+            .any(|path| file.path.starts_with(path))
+        {
+            continue;
+        }
+        for (number, line) in file.product_lines() {
+            if error_types(line).any(|error| error == "String") {
+                findings.push(format!("{}:{number}: use an error type", file.path));
+            }
+        }
+    }
+    report(findings);
+}
+
+/// The second argument of each `Result<_, _>` in the line.
+fn error_types(line: &str) -> impl Iterator<Item = &str> {
+    line.match_indices("Result<").filter_map(|(at, found)| {
+        let arguments = &line[at + found.len()..];
+        let (mut depth, mut comma) = (0, None);
+        for (at, c) in arguments.char_indices() {
+            match c {
+                '<' | '(' | '[' => depth += 1,
+                '>' if depth == 0 => return Some(arguments[comma? + 1..at].trim()),
+                '>' | ')' | ']' => depth -= 1,
+                ',' if depth == 0 => comma = Some(at),
+                _ => {}
+            }
+        }
+        None
+    })
+}
+
+/// The compiler finds only those that are private to their crate.
+#[test]
+fn public_functions_have_a_caller() {
+    let sources = files(&[".rs"]);
+    let mut uses = HashMap::<&str, usize>::new();
+    for name in sources.iter().flat_map(|file| identifiers(&file.text)) {
+        *uses.entry(name).or_default() += 1;
+    }
+    // The store's public API is released, and third-party code calls the stand-ins.
+    let ours = sources.iter().filter(|file| {
+        !file.path.starts_with("raft-store/src") && !file.path.contains("/third-party/")
+    });
+    let mut findings = Vec::new();
+    for file in ours {
+        for (number, line) in file.lines() {
+            let mut words = identifiers(line).filter(|word| !["async", "const"].contains(word));
+            if (words.next(), words.next()) == (Some("pub"), Some("fn"))
+                && let Some(name) = words.next().filter(|name| uses[name] == 1)
+            {
+                findings.push(format!("{}:{number}: nobody calls {name}", file.path));
+            }
+        }
+    }
+    report(findings);
+}

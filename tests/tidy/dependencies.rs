@@ -1,0 +1,205 @@
+//! Which crate may depend on which, and the layers of the API server.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{files, identifiers, report};
+
+const STORE: &[&str] = &["raft-store", "etcd-api", "openraft", "rocksdb"];
+const KUBERNETES: &[&str] = &["k8s-openapi", "kube", "api-machinery"];
+const IO: &[&str] = &["tokio", "hyper", "axum"];
+
+/// The folders of crates, what they must not depend on (also through other crates of ours), and why.
+const FORBIDDEN: &[(&str, &[&str], &str)] = &[
+    (
+        "raft-store",
+        KUBERNETES,
+        "the store does not know Kubernetes",
+    ),
+    (
+        "control-plane",
+        STORE,
+        "the control plane knows the store by one trait",
+    ),
+    (
+        "control-plane",
+        &["node", "node-network"],
+        "the control plane knows nodes by HTTP",
+    ),
+    ("control-plane/machinery", IO, "it is pure"),
+    ("control-plane/cel", IO, "it is pure"),
+    ("control-plane/structural", IO, "it is pure"),
+    ("control-plane/validation", IO, "it is pure"),
+    (
+        "control-plane/client",
+        &["hyper", "axum"],
+        "its calls stay in the process",
+    ),
+    (
+        "control-plane/scheduler",
+        &["api-server", "controllers"],
+        "it is a client of the API",
+    ),
+    (
+        "control-plane/controllers",
+        &["api-server", "scheduler"],
+        "they are clients of the API",
+    ),
+    ("lib/component-helpers", IO, "it is pure"),
+    ("lib/corev1-helpers", IO, "it is pure"),
+    (
+        "lib",
+        &["api-machinery", "raft-store", "node-io"],
+        "a library serves every part",
+    ),
+    ("node", STORE, "the agent knows only HTTP and CRI"),
+    (
+        "node",
+        &["api-machinery"],
+        "the agent knows only HTTP and CRI",
+    ),
+    ("tests", STORE, "tests know no internals"),
+    (
+        "tests",
+        &["api-machinery", "node"],
+        "tests know no internals",
+    ),
+    ("chaos", STORE, "chaos knows no internals"),
+    (
+        "chaos",
+        &["api-machinery", "node"],
+        "chaos knows no internals",
+    ),
+];
+
+/// The same for what a crate names in its own manifest.
+const FORBIDDEN_DIRECTLY: &[(&str, &[&str], &str)] = &[
+    (
+        "raft-store",
+        &["tonic", "hyper", "axum"],
+        "etcd-api serves the store",
+    ),
+    (
+        "raft-store/etcd-api",
+        &["openraft", "rocksdb"],
+        "it uses the store's public API",
+    ),
+];
+
+const API_SERVER: &str = "control-plane/api-server/src/";
+
+struct Crate {
+    folder: String,
+    /// Without those for tests and build scripts.
+    dependencies: Vec<String>,
+}
+
+/// Our crates by name.
+fn crates() -> BTreeMap<String, Crate> {
+    let crates = files(&["Cargo.toml"]).into_iter().map(|file| {
+        let section = |name: &'static str| {
+            let lines = file.text.lines().skip_while(move |line| *line != name);
+            lines.skip(1).take_while(|line| !line.starts_with('['))
+        };
+        let name = section("[package]").find_map(|line| line.strip_prefix("name = "));
+        let name = name.expect("a package has a name").trim_matches('"');
+        let dependencies =
+            section("[dependencies]").filter_map(|line| line.split(['.', ' ']).next());
+        let folder = file
+            .path
+            .trim_end_matches("Cargo.toml")
+            .trim_end_matches('/');
+        let found = Crate {
+            folder: folder.to_owned(),
+            dependencies: dependencies.map(str::to_owned).collect(),
+        };
+        (name.to_owned(), found)
+    });
+    crates.collect()
+}
+
+fn transitive<'a>(of: &'a Crate, crates: &'a BTreeMap<String, Crate>) -> BTreeSet<&'a str> {
+    let mut found = BTreeSet::new();
+    for name in &of.dependencies {
+        found.insert(name.as_str());
+        if let Some(ours) = crates.get(name) {
+            found.extend(transitive(ours, crates));
+        }
+    }
+    found
+}
+
+#[test]
+fn crates_depend_only_on_what_they_may() {
+    let crates = crates();
+    let mut findings = Vec::new();
+    for (folder, ..) in FORBIDDEN.iter().chain(FORBIDDEN_DIRECTLY) {
+        let exists = crates.values().any(|one| one.folder.starts_with(folder));
+        assert!(exists, "no crate is in {folder}");
+    }
+    for (name, one) in &crates {
+        let all = transitive(one, &crates);
+        let below = FORBIDDEN
+            .iter()
+            .filter(|rule| one.folder.starts_with(rule.0));
+        for (_, names, why) in below {
+            let found = names.iter().filter(|name| all.contains(*name));
+            findings.extend(found.map(|found| format!("{name} depends on {found}: {why}")));
+        }
+        for (_, names, why) in FORBIDDEN_DIRECTLY
+            .iter()
+            .filter(|rule| one.folder == rule.0)
+        {
+            let found = one
+                .dependencies
+                .iter()
+                .filter(|name| names.contains(&name.as_str()));
+            findings.extend(found.map(|found| format!("{name} depends on {found}: {why}")));
+        }
+    }
+    report(findings);
+}
+
+/// The layers are the rows of the table in the header of `lib.rs`, lowest first.
+#[test]
+fn the_api_server_imports_only_lower_layers() {
+    let mut sources = files(&[".rs"]);
+    sources.retain(|file| file.path.starts_with(API_SERVER));
+    let lib = sources
+        .iter()
+        .find(|file| file.path == format!("{API_SERVER}lib.rs"));
+    let rows = lib.expect("the crate has a lib.rs").text.lines();
+    let layers: Vec<_> = rows
+        .filter_map(|line| line.strip_prefix("//! | `")?.split('`').next())
+        .collect();
+    let mut findings = Vec::new();
+    for file in &sources {
+        let path = &file.path[API_SERVER.len()..];
+        let module = path.split(['/', '.']).next().unwrap_or_default();
+        let Some(layer) = layers.iter().position(|name| *name == module) else {
+            assert!(["lib", "testing"].contains(&module), "{module} is no layer");
+            continue;
+        };
+        // So many lead to the crate's root.
+        let to_root = "super::".repeat(path.split('/').count());
+        for (number, line) in file
+            .product_lines()
+            .filter(|(_, line)| !line.trim_start().starts_with("//"))
+        {
+            let paths = line
+                .split("crate::")
+                .skip(1)
+                .chain(line.split(&to_root).skip(1));
+            let imported =
+                paths.map(|path| identifiers(path).next().filter(|_| !path.starts_with('{')));
+            for name in imported.map(Option::unwrap_or_default) {
+                if !layers[..=layer].contains(&name) {
+                    findings.push(format!(
+                        "{}:{number}: `{name}` is no layer below {module}",
+                        file.path
+                    ));
+                }
+            }
+        }
+    }
+    report(findings);
+}
