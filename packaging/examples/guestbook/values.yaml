@@ -1,0 +1,3 @@
+image: xebec-example:1
+storage: 100Mi
+nodePort: 30081
