@@ -4,15 +4,16 @@
 # Prometheus and PostgreSQL from conda-forge.
 set -euo pipefail
 
+DEBIAN_KEYS=/usr/share/keyrings/debian-archive-keyring.gpg
+
 packages=()
-command -v etcdctl >/dev/null || packages+=(etcd-client)
-command -v etcd >/dev/null || packages+=(etcd-server)
 command -v curl >/dev/null || packages+=(curl)
 command -v openssl >/dev/null || packages+=(openssl)
 command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v python3 >/dev/null || packages+=(python3)
 command -v xz >/dev/null || packages+=(xz-utils)
 command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)
+[ -e $DEBIAN_KEYS ] || packages+=(debian-archive-keyring)
 # A container that runs the tests may lack what ext4 needs to grow in use.
 command -v mkfs.xfs >/dev/null || packages+=(xfsprogs)
 python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
@@ -41,7 +42,17 @@ if [ ! -x "$folder/bin/helm" ] && command -v micromamba >/dev/null; then
     micromamba create --yes --quiet --prefix "$folder" --channel conda-forge 'kubernetes-helm=4' prometheus postgresql >/dev/null
 fi
 
-# etcd 3.5 in a folder of its own: the one on the PATH stays Debian's 3.4.
+# Debian 12's etcd 3.4 on every distribution. Only unpacked: the package would start a service on the ports of Xebec's store.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/etcd-3.4"
+if [ ! -x "$folder/etcd" ] || [ ! -x "$folder/etcdctl" ]; then
+    echo "==> Unpacking etcd 3.4"
+    unpacked=$(mktemp -d)
+    mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=etcd-server,etcd-client bookworm "$unpacked"
+    install -D -m 755 -t "$folder" "$unpacked"/usr/bin/{etcd,etcdctl}
+    rm -rf --one-file-system "$unpacked"
+fi
+
+# etcd 3.5, from PyPI.
 etcd_version=3.5.1
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/etcd-$etcd_version"
 if [ ! -x "$folder/etcd" ] || [ ! -x "$folder/etcdctl" ]; then
