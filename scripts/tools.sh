@@ -14,6 +14,6 @@ cargo_tool() {
     PATH=$PATH:$TOOLS/cargo-$1/bin
     ! cargo "$1" --version >/dev/null 2>&1 || return 0
     echo "==> Installing cargo-$1 into $TOOLS"
-    # Compiling it takes minutes.
-    from_conda "cargo-$1" || cargo install --locked "cargo-$1" --root "$TOOLS/cargo-$1"
+    # Compiling it takes minutes, even unoptimised.
+    from_conda "cargo-$1" || cargo install --locked --debug "cargo-$1" --root "$TOOLS/cargo-$1"
 }
