@@ -100,7 +100,7 @@ impl Authentication {
                 {
                     Some(user) => return Ok(Some(user)),
                     // It is no client's certificate either.
-                    None => rejected = Some("a front proxy that speaks for nobody".to_owned()),
+                    None => rejected = Some("the front proxy sent no user name".to_owned()),
                 }
             }
             PeerCertificate::Client(certificate) => {

@@ -66,9 +66,9 @@ pub enum RotationStep {
 /// Why a step is not possible.
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
-    #[error("a change is under way: finish or revert it first")]
+    #[error("a rotation is in progress: finish or revert it first")]
     InProgress,
-    #[error("no change is under way")]
+    #[error("no rotation is in progress")]
     NotInProgress,
     #[error("this change was reverted already: finish it")]
     Reverted,

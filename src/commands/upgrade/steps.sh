@@ -29,7 +29,7 @@ staged=$program.staged
 
 case $step in
 lock)
-    flock --nonblock /run/xebec-upgrade.lock sh -c 'echo locked; cat' || fail "another upgrade of this cluster is under way"
+    flock --nonblock /run/xebec-upgrade.lock sh -c 'echo locked; cat' || fail "another upgrade of this cluster is in progress"
     ;;
 running)
     [ "$(property SubState)" = running ] || fail "$unit is not running ($(property SubState))"

@@ -287,8 +287,7 @@ impl Local {
         }
         if storage::volume_phase(volume) == "Released" && !provision::is_held(volume) {
             let (node, path) = (node_of(volume).unwrap_or_default(), path_of(volume));
-            let message =
-                format!("the data stay on node {node} in {path} until somebody deletes them");
+            let message = format!("the data stay on node {node} in {path} until you delete them");
             let recorder = &self.context.recorder;
             recorder.record(volume, EventType::Normal, "VolumeRetained", message);
         }

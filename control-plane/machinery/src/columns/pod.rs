@@ -22,7 +22,7 @@ pub(super) static POD: ColumnSet = ColumnSet {
         Column::text("Node", "The node that the pod is bound to.").wide(),
         Column::text(
             "Nominated Node",
-            "The node on which room is being made for the pod.",
+            "The node on which pods are being preempted for this one.",
         )
         .wide(),
         Column::text("Readiness Gates", "Readiness gates that are true, of all.").wide(),

@@ -108,9 +108,9 @@ pub(super) static API_SERVICE: ColumnSet = ColumnSet::new(
         NAME,
         Column::text(
             "Service",
-            "The service that answers for this API, or this server.",
+            "The Service that serves this API, or this server.",
         ),
-        Column::text("Available", "Whether it answers."),
+        Column::text("Available", "Whether the API is available."),
         AGE,
     ],
     |object, now| {

@@ -16,7 +16,7 @@ pub(super) static PERSISTENT_VOLUME: ColumnSet = ColumnSet::new(
     &[
         NAME,
         Column::text("Capacity", "Size of the volume."),
-        Column::text("Access Modes", "Ways in which the volume can be mounted."),
+        Column::text("Access Modes", "The access modes of the volume."),
         Column::text("Reclaim Policy", "What becomes of it when its claim goes."),
         Column::text("Status", "Whether it is bound."),
         Column::text("Claim", "The claim that it is bound to."),
@@ -55,7 +55,7 @@ pub(super) static PERSISTENT_VOLUME_CLAIM: ColumnSet = ColumnSet::new(
         Column::text("Status", "Whether it is bound."),
         Column::text("Volume", "The volume that it is bound to."),
         Column::text("Capacity", "Size of that volume."),
-        Column::text("Access Modes", "Ways in which that volume can be mounted."),
+        Column::text("Access Modes", "The access modes of the bound volume."),
         Column::text("StorageClass", "The class that it asks for."),
         Column::text(
             "VolumeAttributesClass",

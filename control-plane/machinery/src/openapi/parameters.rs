@@ -144,7 +144,7 @@ const ROWS: &[Row] = &[
         "container",
         "string",
         "query",
-        "Name of the container; may be left out if there is but one.",
+        "Name of the container; optional if the pod has only one.",
     ),
     (
         "command",
@@ -177,7 +177,7 @@ const ROWS: &[Row] = &[
         "Whether the command gets a terminal.",
     ),
     ("ports", "integer", "query", "Ports to forward."),
-    ("follow", "boolean", "query", "Go on with new lines."),
+    ("follow", "boolean", "query", "Follow the log."),
     (
         "insecureSkipTLSVerifyBackend",
         "boolean",

@@ -64,8 +64,8 @@ fn everybody_believes_everybody_until_the_change_is_finished() {
     let trust = pki.client_trust().expect("trust");
     let ca = |what| step(&pki, dir, Rotated::Ca, what);
     let (old_ca, old_admin) = (pki.ca_der(), pki.admin().expect("admin").certificate);
-    assert_eq!(ca(Finish), Err("no change is under way".to_owned()));
-    assert_eq!(ca(Revert), Err("no change is under way".to_owned()));
+    assert_eq!(ca(Finish), Err("no rotation is in progress".to_owned()));
+    assert_eq!(ca(Revert), Err("no rotation is in progress".to_owned()));
 
     ca(Begin).expect("begun");
     let (new_ca, new_admin) = (pki.ca_der(), pki.admin().expect("admin").certificate);
@@ -78,7 +78,7 @@ fn everybody_believes_everybody_until_the_change_is_finished() {
     assert!(is_client(&behind, &new_admin));
     assert_eq!(
         ca(Begin),
-        Err("a change is under way: finish or revert it first".to_owned())
+        Err("a rotation is in progress: finish or revert it first".to_owned())
     );
     assert_eq!(pki.rotation().authorities.len(), 2);
 
@@ -121,7 +121,7 @@ fn the_key_of_tokens_is_changed_back_and_forth() {
     let keys = || pki.token_keys().public_keys();
     let key = |what| step(&pki, dir, Rotated::ServiceAccountKey, what);
     let first = keys();
-    assert_eq!(key(Finish), Err("no change is under way".to_owned()));
+    assert_eq!(key(Finish), Err("no rotation is in progress".to_owned()));
     key(Begin).expect("begun");
     let both = keys();
     assert_eq!((both.len(), &both[1]), (2, &first[0]));

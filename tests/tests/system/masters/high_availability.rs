@@ -393,7 +393,7 @@ fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
     let again = masters[0].xebec(&["certificate", "rotate-ca"]);
     contains(
         &format!("{:#}", again.expect_err("twice")),
-        "a change is under way",
+        "a rotation is in progress",
     )?;
     let early = masters[0].xebec(&["certificate", "rotate-ca", "--finish"]);
     contains(

@@ -258,7 +258,7 @@ fn every_command_reaches_the_api_whatever_the_proxy_variables_say() -> Result<()
         )?;
         contains(
             &output("certificate rotate-ca --revert")?.stderr,
-            "no change is under way",
+            "no rotation is in progress",
         )?;
     }
     Ok(())
