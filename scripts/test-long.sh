@@ -3,13 +3,14 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(install upgrade load cargo-install chaos)
+all=(install upgrade load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 run_part() {
     case $1 in
     install | upgrade | load) scripts/test.sh --profile "$1" ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
+    vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;
     chaos) run_part chaos-store && run_part chaos-cluster && run_part chaos-nodes ;;
     chaos-*)
         cargo build --profile quick "${TEST_TARGETS[@]}" &&

@@ -1,0 +1,156 @@
+#!/usr/bin/env bash
+# A master on a virtual machine with Debian 13 comes back by itself after a reboot and after a power cut, with its pods and their data.
+# It packs the test build, or installs the deb in the folder that XEBEC_PACKAGES names. Run by `make test-long PARTS=vm`.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+. scripts/tools.sh
+. tests/vm/machine.sh
+
+# In seconds, for emulation on a busy host.
+WAIT_TIMEOUT=1200
+COMMAND_TIMEOUT=1200
+JOURNAL_TIMEOUT=180
+
+fail() { echo "error: $*" >&2; exit 1; }
+
+# step WHAT COMMAND...: the command must succeed.
+step() {
+    local start=$SECONDS
+    last_step=$1
+    echo "==> $1"
+    "${@:2}"
+    echo "    took $((SECONDS - start)) s"
+}
+
+# eventually COMMAND...: repeats it until it succeeds. `set -e` does not apply in such a command.
+eventually() {
+    local deadline=$((SECONDS + WAIT_TIMEOUT)) output
+    until output=$("$@" 2>&1); do
+        [ $SECONDS -lt $deadline ] || fail "timed out after $WAIT_TIMEOUT s; the last attempt printed: $output"
+        sleep 3
+    done
+}
+
+wait_until() { step "Waiting until $1" eventually "${@:2}"; }
+
+# equal EXPECTED ACTUAL
+equal() { [ "$1" = "$2" ] || { echo "expected '$1', got '$2'"; return 1; }; }
+
+# On the host, where it is not emulated.
+kubectl() {
+    beside timeout --foreground 120 kubectl --kubeconfig "$MACHINE/kubeconfig" --cache-dir "$MACHINE/kube-cache" \
+        --server https://127.0.0.1:6443 "$@"
+}
+
+print_journal() {
+    [ -e "$MACHINE/console.log" ] || return 0
+    echo "==> The end of the machine's console"
+    tail -n 50 "$MACHINE/console.log"
+    echo "==> The machine's journal"
+    COMMAND_TIMEOUT=$JOURNAL_TIMEOUT run 'journalctl --no-pager --no-hostname --lines 3000' || true
+    [ ! -s "$MACHINE/kubeconfig" ] || kubectl get nodes,pods,pvc,events --output wide || true
+}
+
+share_files() {
+    local packages=${XEBEC_PACKAGES:-$MACHINE/dist}
+    if [ -z "${XEBEC_PACKAGES-}" ]; then
+        strip "$CARGO_TARGET_DIR/quick/xebec" -o "$MACHINE/stripped"
+        BINARY=$MACHINE/stripped OUT=$packages LEVEL=1 packaging/package.sh >/dev/null
+    fi
+    cp "$packages"/xebec_*_amd64.deb "$MACHINE/share/xebec.deb"
+    scripts/build-example-image.sh "$MACHINE/share/xebec-example.tar"
+}
+
+boot_id=
+has_new_boot_id() {
+    local id
+    id=$(COMMAND_TIMEOUT=60 run 'cat /proc/sys/kernel/random/boot_id') && [ "$id" != "$boot_id" ] && echo "$id" >"$MACHINE/boot-id"
+}
+
+wait_for_boot() {
+    wait_until "the machine has booted" has_new_boot_id
+    boot_id=$(<"$MACHINE/boot-id")
+}
+
+# The boot ID shows that the status is not the one from before the reboot.
+node_is_ready() {
+    equal "$boot_id True" "$(kubectl get node vm --output 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}')"
+}
+
+# Each pod puts its name into the page.
+example_responds() {
+    local pages
+    pages=$(beside curl --disable --silent --show-error --fail --fail-early --noproxy '*' --max-time 30 'http://127.0.0.1:30080/?[1-20]') &&
+        equal 3 "$(sort -u <<<"$pages" | grep -c '^Hello from Xebec from hello-')"
+}
+
+# Only this file is synced: the rest of the machine's page cache is still there to be lost.
+write_to_volume() { kubectl exec writer -- sh -c "echo $boot_id | dd of=/data/$boot_id conv=fsync"; }
+
+written=()
+volume_has_data() { equal "$(printf '%s\n' "${written[@]}")" "$(kubectl exec writer -- cat "${written[@]/#//data/}")"; }
+
+# Each boot finds the files of all earlier ones, and adds its own.
+check_workloads() {
+    wait_until "all three pods of the example respond at its NodePort" example_responds
+    [ ${#written[@]} = 0 ] || wait_until "the volume has the data of every earlier boot" volume_has_data
+    wait_until "a pod has synced a file to its volume" write_to_volume
+    written+=("$boot_id")
+}
+
+check_recovery() {
+    wait_for_boot
+    wait_until "the node is Ready" node_is_ready
+    check_workloads
+}
+
+# Debian's own containerd.service keeps running.
+nothing_is_left() {
+    local left
+    left=$(run '
+        ls -d /etc/xebec /var/lib/xebec/* /etc/systemd/system/*.wants/xebec-* 2>/dev/null
+        pgrep --list-full "xebec|containerd-shim|httpd|pause|sleep"
+        pgrep --list-full containerd | grep xebec
+        { cat /proc/mounts; losetup --list; ip -brief link; ip netns list; nft list tables; } | grep -iE "xebec|kubelet|cni-|veth"
+        true') && equal '' "$left"
+}
+
+if [[ $$ != 1 || ${1-} != --init ]]; then
+    [ $EUID = 0 ] || fail "this test needs root"
+    [ "$(uname -m)" = x86_64 ] || fail "this test runs only on x86_64"
+    install_qemu
+    mkdir -p "$TOOLS/vm-tmpfs"
+    # However this shell ends, the kernel ends the namespaces, and with them all processes and the tmpfs.
+    setpriv --pdeathsig KILL unshare --mount --pid --kill-child --mount-proc tests/vm/test.sh --init &
+    wait $!
+    exit
+fi
+
+MACHINE=$TOOLS/vm-tmpfs
+mount -n -t tmpfs -o mode=755 tmpfs "$MACHINE"
+export TMPDIR=$MACHINE
+trap '[ $? = 0 ] || { print_journal >&2; fail "the last step was: ${last_step-}"; }' EXIT
+
+step "Preparing the machine" build
+step "Preparing the deb and the example's image" share_files
+boot
+wait_for_boot
+step "Checking that it has cgroup v2" run 'test -e /sys/fs/cgroup/cgroup.controllers'
+step "Installing the deb" run 'dpkg --install /mnt/xebec.deb && install -D -m 644 -t /var/lib/xebec/agent/images /mnt/xebec-example.tar'
+step "xebec install server" run 'xebec install server'
+run 'cat /var/lib/xebec/server/admin.kubeconfig' >"$MACHINE/kubeconfig"
+wait_until "the node is Ready" node_is_ready
+wait_until "the example and a pod with a volume are applied" kubectl apply -f packaging/examples/hello.yaml -f tests/vm/volume.yaml
+check_workloads
+
+# The delay lets SSH return first.
+step "Rebooting" run 'systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1 systemctl reboot'
+check_recovery
+
+step "Cutting the power" cut_power
+boot
+check_recovery
+
+step "xebec uninstall --purge" run 'xebec uninstall --purge'
+wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left
+echo "==> Passed in $SECONDS s"
