@@ -52,12 +52,8 @@ print_journal() {
 }
 
 share_files() {
-    local packages=${XEBEC_PACKAGES:-$MACHINE/dist}
-    if [ -z "${XEBEC_PACKAGES-}" ]; then
-        strip "$CARGO_TARGET_DIR/quick/xebec" -o "$MACHINE/stripped"
-        BINARY=$MACHINE/stripped OUT=$packages LEVEL=1 packaging/package.sh >/dev/null
-    fi
-    cp "$packages"/xebec_*_amd64.deb "$MACHINE/share/xebec.deb"
+    scripts/build-test-packages.sh
+    cp "${XEBEC_PACKAGES:-$CARGO_TARGET_DIR/quick/dist}"/xebec_*_amd64.deb "$MACHINE/share/xebec.deb"
     scripts/build-example-image.sh "$MACHINE/share/xebec-example.tar"
 }
 

@@ -1,39 +1,22 @@
-//! The packages of the binary under test, or those of `make package` in the folder that `XEBEC_PACKAGES` names.
+//! The packages in the folder that `XEBEC_PACKAGES` names: those of `scripts/build-test-packages.sh`, or of `make package`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{Process, binary, contains, eventually, free_port, kubectls, repository, run};
+use tests::{Process, contains, eventually, free_port, repository, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct Packages(PathBuf);
 
 impl Packages {
-    pub fn get(scratch: &Path) -> Result<Self> {
-        if let Some(folder) = std::env::var_os("XEBEC_PACKAGES") {
-            return Ok(Self(folder.into()));
-        }
-        let (stripped, out) = (scratch.join("stripped"), scratch.join("dist"));
-        run(
-            Command::new("strip")
-                .arg(binary()?)
-                .arg("-o")
-                .arg(&stripped),
-            "",
-        )?
-        .ok()?;
-        let mut command = Command::new(repository().join("packaging/package.sh"));
-        command
-            .env("BINARY", stripped)
-            .env("OUT", &out)
-            .env("LEVEL", "1");
-        command.env("KUBECTL", kubectls().pop().context("no kubectl")?);
-        run(&mut command, "")?.ok()?;
-        Ok(Self(out))
+    pub fn get() -> Result<Self> {
+        let folder = std::env::var_os("XEBEC_PACKAGES");
+        let folder = folder.context("XEBEC_PACKAGES is not set: run this test with nextest")?;
+        Ok(Self(folder.into()))
     }
 
     fn shell(&self, script: &str) -> Result<String> {
@@ -86,7 +69,7 @@ impl Packages {
 #[test]
 fn packages_are_whole_and_the_installer_takes_no_other() -> Result<()> {
     let scratch = tempfile::tempdir()?;
-    let packages = Packages::get(scratch.path())?;
+    let packages = Packages::get()?;
     packages.are_whole()?;
 
     let served = scratch.path().join("served");

@@ -54,8 +54,7 @@ impl Reader {
 
 #[test]
 fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> Result<()> {
-    let scratch = tempfile::tempdir()?;
-    let packages = Packages::get(scratch.path())?;
+    let packages = Packages::get()?;
     let network = Network::new()?;
     let boot = |last, name| {
         let machine = FreshMachine::boot(network.host(last)?, name)?;

@@ -51,8 +51,7 @@ fn the_tutorial_keeps_a_volume_through_a_killed_leader() -> Result<()> {
         skip::because("helm is not installed");
         return Ok(());
     };
-    let scratch = tempfile::tempdir()?;
-    let packages = Packages::get(scratch.path())?;
+    let packages = Packages::get()?;
     let network = Network::new()?;
     let mut reader = Reader::default();
     let mut masters = Vec::new();

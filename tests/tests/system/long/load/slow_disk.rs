@@ -35,7 +35,7 @@ fn members_with_slow_disks_refuse_nothing_and_lose_nothing() -> Result<()> {
         .arg(format!("--data-dir={}", directory.path().display()));
     let printed = run(&mut command, "")?.ok()?;
     ensure!(
-        printed.contains("after the disk is well again"),
+        printed.contains("after the disk has recovered"),
         "{printed}"
     );
     Ok(())
