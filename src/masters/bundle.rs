@@ -266,7 +266,7 @@ mod tests {
             let error = Bundle::from_json(json.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expect), "{error}");
         };
-        check("{}", "lack tls/ca.crt");
+        check("{}", "missing tls/ca.crt");
         check(
             r#"{"tls/ca.crt": "", "tls/ca.key": "", "../x": ""}"#,
             "does not know ../x",

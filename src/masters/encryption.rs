@@ -71,13 +71,13 @@ mod tests {
 
     #[test]
     fn only_the_same_secret_opens() {
-        let encrypted = encrypt("0123456789abcdef", b"keys").expect("sealed");
+        let encrypted = encrypt("0123456789abcdef", b"keys").expect("encrypted");
         assert_eq!(
             decrypt("0123456789abcdef", &encrypted).expect("opened"),
             b"keys"
         );
         assert!(!encrypted.windows(4).any(|part| part == b"keys"));
-        let again = encrypt("0123456789abcdef", b"keys").expect("sealed");
+        let again = encrypt("0123456789abcdef", b"keys").expect("encrypted");
         assert_ne!(encrypted, again);
         let check = |secret: &str, encrypted: &[u8], expect: &str| {
             let error = decrypt(secret, encrypted).expect_err("refused").to_string();
@@ -88,7 +88,7 @@ mod tests {
         *changed.last_mut().expect("a byte") ^= 1;
         check("0123456789abcdef", &changed, "another token");
         check("0123456789abcdef", &encrypted[..20], "truncated");
-        check("0123456789abcdef", &[], "nothing");
+        check("0123456789abcdef", &[], "empty");
         check("0123456789abcdef", &[9, 9], "another version");
     }
 }

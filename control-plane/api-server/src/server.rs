@@ -98,9 +98,8 @@ impl ApiServer {
 
     async fn start_parts(config: Config, store: Arc<dyn Store>) -> Result<Self, StartError> {
         let listener = bind(config.listen).await?;
-        let root_key = config.encryption_key.as_deref();
-        let (store, encryption) =
-            retry_while_unavailable(|| with_encryption(store.clone(), root_key)).await?;
+        let encrypt = || with_encryption(store.clone(), config.encryption_key.as_deref());
+        let (store, encryption) = retry_while_unavailable(encrypt).await?;
         let drained = CancellationToken::new();
         let ends_with_it = drained.clone().drop_guard();
         let (connections, tasks) = (TaskTracker::new(), TaskTracker::new());

@@ -97,7 +97,7 @@ struct Shared {
 pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
     let config = network.config.clone();
     let shared = &Arc::new(Shared {
-        network: network,
+        network,
         nodes: watch::Sender::new(None),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),
         saved_services: Checkpoint::new(&config.agent_dir, "services.json"),

@@ -67,7 +67,7 @@ async fn a_snapshot_that_lacks_bytes_ends_with_an_error() {
     let error = cut[2].as_ref().unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
     assert!(
-        error.message().contains("lacks its last 1 bytes"),
+        error.message().contains("missing its last 1 bytes"),
         "{error}"
     );
 }

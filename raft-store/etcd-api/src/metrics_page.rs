@@ -185,8 +185,8 @@ impl Page {
             ),
             ("process_open_fds", "Open files", process.open_files),
             (
+                "process_max_fds",
                 "Maximum number of open files",
-                "Most open files",
                 process.max_files,
             ),
         ] {

@@ -247,7 +247,7 @@ async fn what_cannot_be_restored_says_why_and_leaves_no_trace() {
     check(
         &|_| {},
         &format!(
-            "backup is damaged: offset {}: the SHA-256",
+            "backup is damaged: offset {}: the file's SHA-256",
             bytes.len() - 32
         ),
     );

@@ -193,7 +193,7 @@ fn voters(machine: &Machine, wanted: usize) -> Result<()> {
 }
 
 fn look_and_rotate(operator: &mut Operator, machine: &mut Machine) -> Result<()> {
-    operator.follow(machine, &block(PAGES[1], "Look", 0)?)?;
+    operator.follow(machine, &block(PAGES[1], "Check the cluster", 0)?)?;
     let look = machine.run("xebec status")?;
     for name in ["master-1", "master-2", "master-3"] {
         contains(&look, name)?;

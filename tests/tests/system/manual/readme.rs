@@ -105,7 +105,7 @@ fn containerds(data_dir: &Path) -> Result<String> {
 fn up_look_around_and_down() -> Result<()> {
     let scripts = Scripts::new()?;
     let printed = scripts.ok("up.sh")?;
-    contains(&printed, "the example answers at http://localhost:30080")?;
+    contains(&printed, "the example is at http://localhost:30080")?;
     let kubeconfig = scripts.kube_dir().join("config");
     let program = kubectls().into_iter().next().context("no kubectl")?;
     let kubectl = Kubectl::new(program, &kubeconfig);
