@@ -31,6 +31,9 @@ done <"$folder/cgroups"
 mount -t tmpfs -o mode=755 tmpfs dev
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
 ln -s pts/ptmx dev/ptmx
+# For local volumes. The kernel creates loop devices on demand, but only in the host's /dev.
+cp -a /dev/loop-control dev
+for number in $(seq 0 63); do mknod "dev/loop$number" b 7 "$number"; done
 echo "$name" >etc/hostname
 : >etc/machine-id
 : >etc/resolv.conf
