@@ -285,11 +285,19 @@ impl StoreProcess {
     }
 
     /// Starts the process again if a request made it end.
+    ///
+    /// A process closes its connections before its exit can be seen, so the log counts too: Go prints its panic before both.
     pub fn revive(&mut self) -> Result<()> {
-        if let Some(process) = &mut self.process
-            && process.ended()?.is_none()
-        {
-            return Ok(());
+        let panicked = self.log().contains("\ngoroutine ");
+        if let Some(mut process) = self.process.take() {
+            if !panicked && process.ended()?.is_none() {
+                self.process = Some(process);
+                return Ok(());
+            }
+            drop(process);
+            if panicked {
+                std::fs::remove_file(self.directory.path().join("log"))?;
+            }
         }
         let directory = self.directory.path();
         self.process = Some(spawn(self.program, directory, self.port, &self.flags)?);
