@@ -1,0 +1,192 @@
+//! Policies as the API gives them, through the wire format, against connections.
+
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use serde_json::{Value, from_value, json};
+
+use crate::{Connection, Endpoint, Explanation, Namespace, Pod, Protocol, State, Update};
+
+const DB: &str = "10.0.0.1";
+const API: &str = "10.0.0.2";
+const FOREIGN_API: &str = "10.0.1.1";
+const OUTSIDE: &str = "192.0.2.1";
+const DNS: &str = "10.43.0.10";
+
+fn pod(namespace: &str, name: &str, ip: &str) -> Value {
+    json!({
+        "metadata": {"namespace": namespace, "name": name, "labels": {"app": name}},
+        "spec": {"containers": [{"name": "c", "ports": [{"name": name, "containerPort": 80}]}]},
+        "status": {"podIP": ip, "podIPs": [{"ip": ip}]},
+    })
+}
+
+fn record(pod: Value) -> Pod {
+    Pod::from(&from_value::<core::Pod>(pod).unwrap())
+}
+
+/// With policies for `a/db`.
+fn cluster(specs: &[Value]) -> State {
+    let pods = [
+        ("a", "db", DB),
+        ("a", "api", API),
+        ("b", "api", FOREIGN_API),
+    ];
+    let pods = pods.map(|(namespace, name, ip)| record(pod(namespace, name, ip)));
+    let dns = Pod::cluster_dns(vec![DNS.parse().unwrap()]);
+    let namespaces = ["a", "b", "kube-system"].map(|name| Namespace {
+        name: name.into(),
+        labels: [("team".into(), name.into())].into(),
+    });
+    let policies = specs.iter().enumerate().map(|(index, spec)| {
+        let metadata = json!({"namespace": "a", "name": format!("p{index}")});
+        let mut policy = json!({"metadata": metadata, "spec": spec});
+        policy["spec"]["podSelector"] = json!({"matchLabels": {"app": "db"}});
+        Update::Policy((&from_value::<NetworkPolicy>(policy).unwrap()).into())
+    });
+    let mut state = State::default();
+    let pods = pods.into_iter().chain([dns]).map(Update::Pod);
+    for update in pods
+        .chain(namespaces.map(Update::Namespace))
+        .chain(policies)
+    {
+        let sent = from_value(serde_json::to_value(&update).unwrap()).unwrap();
+        assert!(state.apply(sent));
+        assert!(!state.apply(update), "it was sent whole");
+    }
+    state
+}
+
+fn explain<'a>(state: &'a State, from: &str, to: &str, port: u16) -> Explanation<'a> {
+    let at = |ip: &str| {
+        let ip = ip.parse().unwrap();
+        let pod = state.pods.values().find(|pod| pod.ips.contains(&ip));
+        Endpoint { ip, pod }
+    };
+    state.explain(Connection {
+        from: at(from),
+        to: at(to),
+        protocol: Protocol::Tcp,
+        port,
+        is_from_own_node: false,
+    })
+}
+
+#[test]
+fn peers_mean_the_same_in_both_directions() {
+    let (api, b) = (
+        json!({"matchLabels": {"app": "api"}}),
+        json!({"matchLabels": {"team": "b"}}),
+    );
+    let not_a =
+        json!({"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["a"]}]});
+    let block =
+        |cidr: &str, except: &[&str]| json!([{"ipBlock": {"cidr": cidr, "except": except}}]);
+    let table: [(Value, &[&str]); 12] = [
+        (json!([]), &[API, FOREIGN_API, OUTSIDE, DNS]),
+        (json!([{"podSelector": {}}]), &[API]),
+        (json!([{"namespaceSelector": {}}]), &[API, FOREIGN_API, DNS]),
+        (json!([{"namespaceSelector": not_a}]), &[FOREIGN_API, DNS]),
+        (
+            json!([{"namespaceSelector": b, "podSelector": api}]),
+            &[FOREIGN_API],
+        ),
+        (
+            json!([{"namespaceSelector": b}, {"podSelector": api}]),
+            &[API, FOREIGN_API],
+        ),
+        (block("0.0.0.0/0", &["10.0.0.0/8"]), &[OUTSIDE]),
+        (block("010.0.0.9/24", &[]), &[API]),
+        (block("::/0", &[]), &[]),
+        (block("wrong", &[]), &[]),
+        (block("0.0.0.0/0", &["wrong"]), &[]),
+        (json!([{}]), &[]),
+    ];
+    for (peers, allowed) in table {
+        let spec = json!({"ingress": [{"from": peers}], "egress": [{"to": peers}]});
+        let state = cluster(&[spec]);
+        for other in [API, FOREIGN_API, OUTSIDE, DNS] {
+            for (from, to) in [(other, DB), (DB, other)] {
+                let found = explain(&state, from, to, 80);
+                assert_eq!(
+                    found.is_allowed(),
+                    allowed.contains(&other),
+                    "{peers}: {found}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn ports_are_those_of_the_destination() {
+    let table: [(Value, &[u16]); 7] = [
+        (json!({"port": 80}), &[80]),
+        (json!({"port": 80, "endPort": 81}), &[80, 81]),
+        (json!({"protocol": "TCP"}), &[79, 80, 81, 82]),
+        (json!({"protocol": "UDP", "port": 80}), &[]),
+        (json!({"protocol": "QUIC"}), &[]),
+        (json!({"port": "api"}), &[80]),
+        (json!({"port": "db"}), &[]),
+    ];
+    for (port, allowed) in table {
+        let state = cluster(&[json!({"egress": [{"ports": [port]}]})]);
+        for number in 79..=82 {
+            let found = explain(&state, DB, API, number);
+            assert_eq!(found.is_allowed(), allowed.contains(&number), "{found}");
+        }
+    }
+}
+
+#[test]
+fn only_the_listed_directions_are_isolated() {
+    let table = [
+        (json!({}), false, true),
+        (json!({"policyTypes": ["Egress"]}), true, false),
+        (json!({"policyTypes": ["Ingress", "Egress"]}), false, false),
+        (
+            json!({"policyTypes": ["Ingress"], "egress": [{"to": [{}]}]}),
+            false,
+            true,
+        ),
+    ];
+    for (spec, into, out) in table {
+        let state = cluster(&[spec]);
+        assert_eq!(explain(&state, API, DB, 80).is_allowed(), into);
+        assert_eq!(explain(&state, DB, API, 80).is_allowed(), out);
+        assert!(explain(&state, DB, DB, 80).is_allowed());
+    }
+}
+
+#[test]
+fn policies_add_up_and_the_report_names_each_rule() {
+    let rules = json!([
+        {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
+        {"from": [{"podSelector": {"matchLabels": {"app": "api"}}}], "ports": [{"port": 80}]},
+    ]);
+    let state = cluster(&[json!({}), json!({"ingress": rules})]);
+    let expected = "\
+a/api (10.0.0.2) to a/db (10.0.0.1), TCP port 80: allowed
+  egress from the source: allowed, no policy isolates the pod
+  ingress to the destination: allowed
+    NetworkPolicy a/p0 isolates the pod and has no rules
+    NetworkPolicy a/p1 isolates the pod
+      spec.ingress[0] does not match the source: from 192.0.2.0/24, on any port
+      spec.ingress[1] allows it: from pods with app=api in namespace a, on TCP port 80
+";
+    assert_eq!(explain(&state, API, DB, 80).to_string(), expected);
+}
+
+#[test]
+fn finished_pods_and_those_of_the_host_have_no_address() {
+    assert_eq!(record(pod("a", "db", DB)).ips.len(), 1);
+    let changes = [
+        ("spec", "hostNetwork", json!(true)),
+        ("status", "phase", json!("Failed")),
+        ("status", "phase", json!("Succeeded")),
+    ];
+    for (part, field, value) in changes {
+        let mut pod = pod("a", "db", DB);
+        pod[part][field] = value;
+        assert!(record(pod).ips.is_empty(), "{field}");
+    }
+}
