@@ -1,29 +1,39 @@
 //! The cluster DNS of a node: a small process that outlives the agent, and the agent's side of it (`docs/adr/0066-cluster-dns-process.md`).
 //!
 //! Records follow the Kubernetes DNS specification, version 1.1.0. Queries about other names go to the resolvers
-//! of the host. It must not know pods' containers or the proxy's rules.
+//! of the host, unless `coredns-custom` says otherwise. It must not know pods' containers or the proxy's rules.
 
 mod cache;
+mod config_map;
+mod custom;
 mod daemon;
 mod feed;
 mod forward;
+mod metrics;
 mod names;
+mod outcome;
 mod probe;
 mod process;
 mod records;
+mod resolv_conf;
+mod resolver;
 mod response;
 mod server;
 mod socket;
 mod supervisor;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 pub use daemon::serve_cluster_dns;
-pub use forward::host_resolv_conf;
 use hickory_proto::rr::Name;
+pub use metrics::cluster_dns_metrics;
 pub use process::halt;
-pub(crate) use supervisor::Supervisor;
+pub use resolv_conf::host_resolv_conf;
+pub(crate) use supervisor::{Sources, Supervisor};
+
+/// The port that clients ask.
+pub(crate) const PORT: u16 = 53;
 
 /// The subcommand with which the agent starts its own binary as the cluster DNS, with the flags `--agent-dir`, `--cluster-domain` and
 /// `--log-level`. A binary that runs an agent must lead it to [`serve_cluster_dns`].
@@ -32,8 +42,10 @@ pub const COMMAND: &str = "cluster-dns";
 /// Where the cluster DNS listens and what it answers for.
 #[derive(Debug, Clone)]
 pub(crate) struct DnsConfig {
-    /// The cluster DNS address and port 53.
-    pub(crate) listen: SocketAddr,
+    /// The addresses of the cluster DNS.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The file that names the resolvers of other names, if it is not the host's.
+    pub(crate) resolv_conf: Option<PathBuf>,
     /// The cluster's domain, without a final dot.
     pub(crate) cluster_domain: String,
     /// `DATA_DIR/agent`, by which the process is known as this agent's.
@@ -72,17 +84,21 @@ fn zone(cluster_domain: &str) -> Result<Name, DnsError> {
 /// Serves these Services in this process, for tests: their binary has no [`COMMAND`].
 #[cfg(any(test, feature = "testbed"))]
 pub async fn serve_here(
-    address: std::net::IpAddr,
+    address: IpAddr,
     services: std::sync::Arc<crate::services::ServiceCache>,
     stop: tokio_util::sync::CancellationToken,
 ) -> Result<(), DnsError> {
-    let server = server::Server::new("cluster.local", address, "/dev/null".into())?;
+    let settings = feed::Settings {
+        addresses: vec![address],
+        resolv_conf: "/dev/null".into(),
+    };
+    let server = server::Server::new("cluster.local", address, settings)?;
     let snapshot = services.state().snapshot();
     for change in snapshot.changes_since(&Default::default()) {
         server.update(feed::Update::Change(change));
     }
     server.update(feed::Update::Serve { known: true });
-    let sockets = socket::Sockets::bind(SocketAddr::new(address, 53))?;
+    let sockets = socket::Sockets::bind(SocketAddr::new(address, PORT))?;
     let served = std::sync::Arc::new(server).serve(sockets, &stop).await;
     served.map_err(DnsError::Start)
 }

@@ -50,5 +50,6 @@ pub(super) async fn probes() -> Response {
 
 /// Handles `GET /metrics`.
 pub(super) async fn metrics(State(context): State<Context>) -> Response {
-    respond(own::page(&context).await)
+    let page = own::page(&context).await;
+    respond(page.map(|page| page + &node_network::cluster_dns_metrics()))
 }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::response::Transport;
 
 /// The longest that a response is kept, as in Kubernetes' usual configuration of CoreDNS.
-const MAX_TTL: Duration = Duration::from_secs(30);
+pub(super) const MAX_TTL: Duration = Duration::from_secs(30);
 /// The most responses that are kept.
 const MAX_ENTRIES: usize = 10_000;
 /// The longest response that is kept, in bytes.

@@ -10,18 +10,21 @@ use std::time::Duration;
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::feed::{READY, Update};
+use super::feed::{METRICS, READY, Update};
 use super::server::Server;
 use super::socket::Sockets;
-use super::{DnsError, host_resolv_conf, probe};
+use super::{DnsError, metrics, probe};
 
 /// The user and group `nobody`.
 const NOBODY: u32 = 65_534;
 /// How often a process without an agent looks whether the node still has its address.
 const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
+/// How often the agent is given what was counted.
+const METRICS_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs the cluster DNS until SIGTERM, as the agent starts it: standard input is the UDP socket, standard output the TCP listener,
 /// and standard error the connection to the agent.
@@ -41,17 +44,17 @@ pub fn serve_cluster_dns(cluster_domain: &str) -> Result<(), DnsError> {
 async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     let (sockets, agent) = standard_streams().map_err(DnsError::Start)?;
     let address = sockets.udp.local_addr().map_err(DnsError::Start)?;
-    let server = Arc::new(Server::new(
-        cluster_domain,
-        address.ip(),
-        host_resolv_conf(),
-    )?);
+    let (from_agent, mut to_agent) = agent.into_split();
+    let mut lines = BufReader::new(from_agent).lines();
+    let first = lines.next_line().await.map_err(DnsError::Start)?;
+    let Some(settings) = first.and_then(|line| serde_json::from_str(&line).ok()) else {
+        return Ok(());
+    };
+    let server = Arc::new(Server::new(cluster_domain, address.ip(), settings)?);
     if let Err(error) = drop_privileges() {
         tracing::warn!(%error, "failed to drop privileges; the cluster DNS runs as root");
     }
     let mut terminate = signal(SignalKind::terminate()).map_err(DnsError::Start)?;
-    let (from_agent, mut to_agent) = agent.into_split();
-    let mut lines = BufReader::new(from_agent).lines();
     // An agent that is killed may leave half a line.
     let mut next = async || serde_json::from_str(&lines.next_line().await.ok()??).ok();
     loop {
@@ -78,6 +81,7 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     let until_the_end = async {
         tokio::select! {
             () = follow => {}
+            never = send_metrics(to_agent) => match never {},
             _ = terminate.recv() => {}
         }
         stop.cancel();
@@ -85,6 +89,16 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
     };
     let served = tokio::try_join!(server.clone().serve(sockets, &stop), until_the_end);
     served.map(drop).map_err(DnsError::Start)
+}
+
+async fn send_metrics(mut to_agent: OwnedWriteHalf) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(METRICS_PERIOD).await;
+        if let Some(counts) = metrics::take() {
+            let line = format!("{METRICS} {counts}\n");
+            let _ = to_agent.write_all(line.as_bytes()).await;
+        }
+    }
 }
 
 fn standard_streams() -> std::io::Result<(Sockets, UnixStream)> {

@@ -1,19 +1,38 @@
 //! What the agent and the DNS process say to each other: lines over a pair of sockets.
 //!
-//! The agent sends JSON; the process sends [`READY`] and its log. Both are always the same binary, so this is no stable format.
+//! The agent sends JSON, [`Settings`] first; the process sends [`READY`], [`METRICS`] and its log.
+//! Both are always the same binary, so this is no stable format.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use super::custom::Files;
 use crate::services::{Change, Snapshot};
 
 /// The line by which the process says that it reads from the sockets.
 pub(super) const READY: &str = "ready";
 
-/// One line from the agent.
+/// The first word of a line with what the process has counted.
+pub(super) const METRICS: &str = "metrics";
+
+/// The first line from the agent.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Settings {
+    /// All addresses of the cluster DNS.
+    pub(super) addresses: Vec<IpAddr>,
+    /// The file that names the resolvers of other names.
+    pub(super) resolv_conf: PathBuf,
+}
+
+/// A further line from the agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Update {
     Change(Change),
+    /// The data of `coredns-custom`.
+    Custom(Files),
     /// All was sent: serve. Until Services are `known`, the cluster's names get a server failure.
     Serve {
         known: bool,
@@ -30,6 +49,12 @@ impl<W: AsyncWrite + Unpin> Feed<W> {
     pub(super) fn new(to: W) -> Feed<W> {
         let sent = Snapshot::default();
         Feed { to, sent }
+    }
+
+    pub(super) async fn send_line(&mut self, value: &impl Serialize) -> std::io::Result<()> {
+        let mut line = serde_json::to_vec(value)?;
+        line.push(b'\n');
+        self.to.write_all(&line).await
     }
 
     /// Sends what has changed since the last call.

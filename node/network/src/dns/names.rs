@@ -49,7 +49,7 @@ pub(super) fn classify(name: &Name, zone: &Name) -> NameKind {
     if !zone.zone_of(name) {
         return reverse_address(name).map_or(NameKind::Outside, NameKind::Reverse);
     }
-    let inside = usize::from(name.num_labels() - zone.num_labels());
+    let inside = name.iter().len() - zone.iter().len();
     let labels: Vec<String> = name
         .iter()
         .take(inside)

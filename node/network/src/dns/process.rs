@@ -4,6 +4,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -68,7 +69,7 @@ pub(super) fn find(agent_dir: &Path) -> Vec<Process> {
 }
 
 /// Copies of a process's sockets, if they serve this address in this network namespace.
-pub(super) fn sockets_of(process: &Process, config: &DnsConfig) -> Option<Sockets> {
+pub(super) fn sockets_of(process: &Process, address: IpAddr) -> Option<Sockets> {
     let pidfd = pidfd_open(Pid::from_raw(process.pid())?, PidfdFlags::empty()).ok()?;
     let copy = |number| {
         let socket = pidfd_getfd(&pidfd, number, PidfdGetfdFlags::empty());
@@ -89,9 +90,7 @@ pub(super) fn sockets_of(process: &Process, config: &DnsConfig) -> Option<Socket
         sockets.udp.local_addr().ok()?,
         sockets.tcp.local_addr().ok()?,
     ];
-    let fits = addresses
-        .iter()
-        .all(|found| found.ip() == config.listen.ip());
+    let fits = addresses.iter().all(|found| found.ip() == address);
     (is_here && fits).then_some(sockets)
 }
 

@@ -2,10 +2,10 @@
 //!
 //! Pure: state and a classified name in, records out. It must not know messages or sockets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
+use hickory_proto::rr::rdata::{A, AAAA, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::names::{NameKind, dashed, dashed_address};
@@ -248,18 +248,21 @@ impl Zone<'_> {
                 .extend(ports.map(|port| (base.clone(), port.port, service.cluster_ips.clone())));
         }
         targets.truncate(MAX_RECORDS);
-        let weight = 100 / u16::try_from(targets.len().max(1)).unwrap_or(100);
-        let mut answers = Vec::with_capacity(targets.len());
-        let mut additionals: Vec<Record> = Vec::new();
+        // With two address families a pod is in two slices, and with two ports twice in each.
+        let (mut ports, mut hosts) = (BTreeSet::new(), BTreeMap::<Name, Vec<IpAddr>>::new());
         for (target, port, ips) in targets {
-            for record in addresses(&target, RecordType::SRV, ips.into_iter()) {
-                if !additionals.contains(&record) {
-                    additionals.push(record);
-                }
-            }
-            let data = RData::SRV(SRV::new(0, weight.max(1), port, target));
-            answers.push(Record::from_rdata(name.clone(), TTL_SECONDS, data));
+            hosts.entry(target.clone()).or_default().extend(ips);
+            ports.insert((target, port));
         }
+        let weight = (100 / u16::try_from(ports.len().max(1)).unwrap_or(100)).max(1);
+        let answers = ports.into_iter().map(|(target, port)| {
+            let data = RData::SRV(SRV::new(0, weight, port, target));
+            Record::from_rdata(name.clone(), TTL_SECONDS, data)
+        });
+        let additionals = hosts
+            .into_iter()
+            .flat_map(|(target, ips)| addresses(&target, RecordType::SRV, ips.into_iter()));
+        let (answers, additionals) = (answers.collect(), additionals.collect());
         Lookup::Records {
             answers,
             additionals,
@@ -347,15 +350,6 @@ fn alias(target: &str) -> Lookup {
         }
         Err(_) => Lookup::NoName,
     }
-}
-
-/// The alias itself as a record.
-pub(super) fn cname(name: &Name, target: &Name) -> Record {
-    Record::from_rdata(
-        name.clone(),
-        TTL_SECONDS,
-        RData::CNAME(CNAME(target.clone())),
-    )
 }
 
 #[cfg(test)]

@@ -3,12 +3,17 @@
 //! Pure. It must not know sockets.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, RecordType};
+use hickory_proto::rr::rdata::CNAME;
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
+use super::custom::Custom;
+use super::forward::Forwarder;
 use super::names::{NameKind, classify};
-use super::records::{Lookup, Zone, cname};
+use super::outcome::{Answer, Outcome};
+use super::records::{Lookup, TTL_SECONDS, Zone};
 use crate::services::ServiceState;
 
 /// The largest UDP response in bytes: what crosses every network unfragmented (DNS Flag Day 2020).
@@ -17,8 +22,8 @@ pub(super) const MAX_UDP_BYTES: u16 = 1232;
 const CLASSIC_UDP_BYTES: u16 = 512;
 /// The largest TCP response in bytes.
 const MAX_TCP_BYTES: u16 = u16::MAX;
-/// The longest chain of ExternalName Services that is followed.
-const MAX_ALIASES: usize = 8;
+/// The longest chain of aliases that is followed.
+const MAX_ALIASES: usize = 16;
 
 /// How a query came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,16 +37,38 @@ pub(super) enum Transport {
 pub(super) enum Decision {
     /// Send this.
     Reply(Box<Message>),
-    /// Pass the query on as it is.
-    Forward,
-    /// Look up an alias's target, and send this with the answers added.
-    Chase {
-        reply: Box<Message>,
-        target: Name,
-        kind: RecordType,
+    /// Ask these resolvers, or else the host's. Without a `chase` the query is passed on as it is.
+    Forward {
+        to: Option<Arc<Forwarder>>,
+        chase: Option<Box<Chase>>,
     },
     /// Say nothing: a response to a response could go on forever.
     Silence,
+}
+
+/// A response that lacks what resolvers say of an alias's target, or of a rewritten name.
+#[derive(Debug)]
+pub(super) struct Chase {
+    reply: Message,
+    /// What the client knows `target` as.
+    name: Name,
+    pub(super) target: Name,
+    pub(super) kind: RecordType,
+}
+
+impl Chase {
+    /// The whole response.
+    pub(super) fn finish(mut self, found: Message) -> Message {
+        self.reply.metadata.authoritative = false;
+        self.reply.metadata.truncation = found.metadata.truncation;
+        let answer = Answer {
+            code: found.metadata.response_code,
+            answers: found.answers,
+            authorities: found.authorities,
+            additionals: found.additionals,
+        };
+        complete(self.reply, answer, &self.target, &self.name)
+    }
 }
 
 /// The cluster as the server knows it.
@@ -50,6 +77,51 @@ pub(super) struct Cluster<'a> {
     pub(super) server: IpAddr,
     /// `None` until Services are known.
     pub(super) state: Option<&'a ServiceState>,
+    pub(super) custom: &'a Custom,
+}
+
+impl Cluster<'_> {
+    /// What Services say of a name; nothing if it is not theirs.
+    fn find(&self, name: &Name, kind: RecordType) -> Option<Outcome> {
+        let shape = classify(name, self.zone);
+        if shape == NameKind::Outside {
+            return None;
+        }
+        let Some(state) = self.state else {
+            // Unknown is not the same as absent.
+            return Some(Outcome::empty(ResponseCode::ServFail));
+        };
+        let zone = Zone {
+            name: self.zone,
+            server: self.server,
+            state,
+        };
+        Some(match zone.find(name, &shape, kind) {
+            Lookup::Elsewhere => return None,
+            Lookup::NoName => Outcome::negative(ResponseCode::NXDomain, Some(zone.soa())),
+            Lookup::Records { answers, .. } if answers.is_empty() => {
+                Outcome::negative(ResponseCode::NoError, Some(zone.soa()))
+            }
+            Lookup::Records {
+                answers,
+                additionals,
+            } => Outcome::Answer(Answer {
+                answers,
+                additionals,
+                ..Answer::default()
+            }),
+            Lookup::Alias(target) => Outcome::Alias {
+                target,
+                ttl: TTL_SECONDS,
+            },
+        })
+    }
+}
+
+/// Whether it is the agent's probe, which no configuration may send elsewhere.
+pub(super) fn is_probe(request: &Message, zone: &Name) -> bool {
+    let query = request.queries.first();
+    query.is_some_and(|query| query.query_type() == RecordType::SOA && query.name() == zone)
 }
 
 /// Decides on a message.
@@ -70,82 +142,81 @@ pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
     {
         return reply(failure(request, ResponseCode::BADVERS));
     }
-    let classify = classify(query.name(), cluster.zone);
-    if classify == NameKind::Outside || !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY)
-    {
-        return Decision::Forward;
+    if !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) {
+        return Decision::Forward {
+            to: None,
+            chase: None,
+        };
     }
-    let Some(state) = cluster.state else {
-        // Unknown is not the same as absent.
-        return reply(failure(request, ResponseCode::ServFail));
-    };
-    let zone = Zone {
-        name: cluster.zone,
-        server: cluster.server,
-        state,
-    };
-    let mut message = response(request);
-    message.metadata.authoritative = true;
-    match zone.find(query.name(), &classify, query.query_type()) {
-        Lookup::Elsewhere => Decision::Forward,
-        Lookup::NoName => {
-            message.metadata.response_code = ResponseCode::NXDomain;
-            message.add_authority(zone.soa());
-            reply(message)
-        }
-        Lookup::Records { answers, .. } if answers.is_empty() => {
-            message.add_authority(zone.soa());
-            reply(message)
-        }
-        Lookup::Records {
-            mut answers,
-            additionals,
-        } => {
-            // Clients take the first: each request gets another one.
-            let first = usize::from(request.metadata.id) % answers.len();
-            answers.rotate_left(first);
-            message.add_answers(answers);
-            message.add_additionals(additionals);
-            reply(message)
-        }
-        Lookup::Alias(target) => chase(message, query.name(), target, query.query_type(), &zone),
+    let (name, kind) = (query.name().clone(), query.query_type());
+    match is_probe(request, cluster.zone) {
+        true => resolve(request, name, kind, cluster, &Custom::default()),
+        false => resolve(request, name, kind, cluster, cluster.custom),
     }
 }
 
-fn chase(
-    mut message: Message,
-    name: &Name,
-    target: Name,
+/// Follows aliases for as long as their targets are known here.
+fn resolve(
+    request: &Message,
+    mut name: Name,
     kind: RecordType,
-    zone: &Zone<'_>,
+    cluster: &Cluster<'_>,
+    custom: &Custom,
 ) -> Decision {
-    let (mut name, mut target) = (name.clone(), target);
+    let mut message = response(request);
+    message.metadata.authoritative = true;
     for _ in 0..MAX_ALIASES {
-        message.add_answer(cname(&name, &target));
-        if kind == RecordType::CNAME {
-            return reply(message);
-        }
-        match zone.find(&target, &classify(&target, zone.name), kind) {
-            Lookup::Records { answers, .. } => {
-                message.add_answers(answers);
-                return reply(message);
+        let (asked, outcome) =
+            custom.find(&name, kind, cluster.zone, &|name| cluster.find(name, kind));
+        match outcome {
+            Outcome::Answer(mut answer) => {
+                // Clients take the first: each request gets another one.
+                let first = usize::from(request.metadata.id).checked_rem(answer.answers.len());
+                if answer
+                    .answers
+                    .iter()
+                    .all(|record| record.record_type() == kind)
+                {
+                    answer.answers.rotate_left(first.unwrap_or(0));
+                }
+                return reply(complete(message, answer, &asked, &name));
             }
-            Lookup::Elsewhere => {
-                let reply = Box::new(message);
-                return Decision::Chase {
-                    reply,
-                    target,
+            Outcome::Alias { target, ttl } => {
+                let alias = RData::CNAME(CNAME(target.clone()));
+                message.add_answer(Record::from_rdata(name, ttl, alias));
+                let closes_loop = message.answers.iter().any(|record| record.name == target);
+                if closes_loop || kind == RecordType::CNAME {
+                    break;
+                }
+                name = target;
+            }
+            Outcome::Forward(to) => {
+                let is_as_asked = message.answers.is_empty() && asked == name;
+                let chase = Chase {
+                    reply: message,
+                    name,
+                    target: asked,
                     kind,
                 };
+                let chase = (!is_as_asked).then(|| Box::new(chase));
+                return Decision::Forward { to, chase };
             }
-            // A name that was there before closes a loop.
-            Lookup::Alias(next) if message.answers.iter().all(|record| record.name != target) => {
-                name = std::mem::replace(&mut target, next);
-            }
-            Lookup::Alias(_) | Lookup::NoName => break,
         }
     }
     reply(message)
+}
+
+/// Adds the answer about `asked`, which the client knows as `name`. An alias exists even if its target does not.
+fn complete(mut message: Message, mut answer: Answer, asked: &Name, name: &Name) -> Message {
+    let renamed = answer.answers.iter_mut().filter(|r| r.name == *asked);
+    renamed.for_each(|record| record.name = name.clone());
+    if answer.code != ResponseCode::NXDomain || message.answers.is_empty() {
+        message.metadata.response_code = answer.code;
+    }
+    message.add_answers(answer.answers);
+    message.add_authorities(answer.authorities);
+    message.add_additionals(answer.additionals);
+    message
 }
 
 fn reply(message: Message) -> Decision {
@@ -173,11 +244,21 @@ pub(super) fn failure(request: &Message, code: ResponseCode) -> Message {
     message
 }
 
-/// Adds what was found about an alias's target.
-pub(super) fn add_chased(reply: &mut Message, found: Message) {
-    reply.metadata.authoritative = false;
-    reply.metadata.truncation = found.metadata.truncation;
-    reply.add_answers(found.answers);
+/// The most bytes that a client takes.
+fn limit(request: &Message, transport: Transport) -> u16 {
+    match (transport, &request.edns) {
+        (Transport::Tcp, _) => MAX_TCP_BYTES,
+        (Transport::Udp, Some(edns)) => edns.max_payload().clamp(CLASSIC_UDP_BYTES, MAX_UDP_BYTES),
+        (Transport::Udp, None) => CLASSIC_UDP_BYTES,
+    }
+}
+
+/// A resolver's response, cut if it is more than the client takes.
+pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) -> Option<Vec<u8>> {
+    match response.len() <= usize::from(limit(request, transport)) {
+        true => Some(response),
+        false => encode(&Message::from_vec(&response).ok()?, request, transport),
+    }
 }
 
 /// The message's bytes. Of a response that is too large as many records stay as fit, with the mark that asks for TCP: some clients
@@ -187,11 +268,7 @@ pub(super) fn encode(
     request: &Message,
     transport: Transport,
 ) -> Option<Vec<u8>> {
-    let limit = match (transport, &request.edns) {
-        (Transport::Tcp, _) => MAX_TCP_BYTES,
-        (Transport::Udp, Some(edns)) => edns.max_payload().clamp(CLASSIC_UDP_BYTES, MAX_UDP_BYTES),
-        (Transport::Udp, None) => CLASSIC_UDP_BYTES,
-    };
+    let limit = limit(request, transport);
     let bytes = message.to_vec().ok()?;
     if bytes.len() <= usize::from(limit) {
         return Some(bytes);
@@ -239,6 +316,7 @@ mod tests {
                 zone: &zone,
                 server: "10.43.0.10".parse().expect("address"),
                 state,
+                custom: &Custom::default(),
             },
         )
     }
@@ -281,7 +359,7 @@ mod tests {
         assert_eq!(unsynced.metadata.response_code, ResponseCode::ServFail);
         assert!(matches!(
             decided(&question("example.org.", RecordType::A), None),
-            Decision::Forward
+            Decision::Forward { .. }
         ));
     }
 

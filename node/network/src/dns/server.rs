@@ -3,21 +3,26 @@
 //! It must not know how names are found.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::op::{Edns, Message, Query, ResponseCode};
+use hickory_proto::rr::Name;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::feed::Update;
-use super::forward::{Forwarder, read_message, write_message};
-use super::response::{Cluster, Decision, Transport, add_chased, decide, encode, failure};
+use super::custom::Custom;
+use super::feed::{Settings, Update};
+use super::forward::Forwarder;
+use super::metrics::{Metric, SERVER, code_label, type_label};
+use super::resolv_conf::ResolvConf;
+use super::resolver::{read_message, write_message};
+use super::response::{
+    Chase, Cluster, Decision, MAX_UDP_BYTES, Transport, decide, encode, failure, fit, is_probe,
+};
 use super::socket::Sockets;
 use super::{DnsError, zone};
 use crate::services::ServiceState;
@@ -38,10 +43,41 @@ pub(super) struct Server {
     services: RwLock<(ServiceState, bool)>,
     zone: Name,
     address: IpAddr,
-    forwarder: Forwarder,
+    /// All addresses of the cluster DNS.
+    own: Vec<IpAddr>,
+    custom: RwLock<Custom>,
+    resolv_conf: ResolvConf,
+    host: Forwarder,
     forwarded: Arc<Semaphore>,
     /// Queries that wait for resolvers, and TCP connections.
     tasks: TaskTracker,
+}
+
+/// A query as it came.
+struct Request {
+    message: Message,
+    bytes: Vec<u8>,
+    transport: Transport,
+    received: Instant,
+}
+
+impl Request {
+    fn parse(bytes: Vec<u8>, transport: Transport) -> Option<Request> {
+        Some(Request {
+            received: Instant::now(),
+            message: Message::from_vec(&bytes).ok()?,
+            bytes,
+            transport,
+        })
+    }
+
+    fn encode(&self, reply: &Message) -> Option<Vec<u8>> {
+        encode(reply, &self.message, self.transport)
+    }
+
+    fn failure(&self) -> Option<Vec<u8>> {
+        self.encode(&failure(&self.message, ResponseCode::ServFail))
+    }
 }
 
 async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &CancellationToken) {
@@ -54,31 +90,29 @@ async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &Cancella
         let Ok((length, client)) = received else {
             continue;
         };
-        let Ok(request) = Message::from_vec(&buffer[..length]) else {
+        let Some(request) = Request::parse(buffer[..length].to_vec(), Transport::Udp) else {
             continue;
         };
-        let reply = match server.decide(&request) {
-            Decision::Reply(reply) => reply,
+        let response = match server.decide(&request.message) {
+            Decision::Reply(reply) => request.encode(&reply),
             Decision::Silence => continue,
-            decision => {
-                let Ok(permit) = server.forwarded.clone().try_acquire_owned() else {
-                    let reply = failure(&request, ResponseCode::ServFail);
-                    send(&socket, encode(&reply, &request, Transport::Udp), client).await;
+            Decision::Forward { to, chase } => match server.forwarded.clone().try_acquire_owned() {
+                Ok(permit) => {
+                    let (server, socket) = (server.clone(), socket.clone());
+                    server.tasks.clone().spawn(async move {
+                        let response = server.forward(&request, to, chase).await;
+                        send(&socket, server.counted(&request, response), client).await;
+                        drop(permit);
+                    });
                     continue;
-                };
-                let (server, socket) = (server.clone(), socket.clone());
-                let query = buffer[..length].to_vec();
-                server.tasks.clone().spawn(async move {
-                    let bytes = server
-                        .look_up(decision, &request, &query, Transport::Udp)
-                        .await;
-                    send(&socket, bytes, client).await;
-                    drop(permit);
-                });
-                continue;
-            }
+                }
+                Err(_) => {
+                    Metric::ForwardRejects.count(String::new());
+                    request.failure()
+                }
+            },
         };
-        send(&socket, encode(&reply, &request, Transport::Udp), client).await;
+        send(&socket, server.counted(&request, response), client).await;
     }
 }
 
@@ -114,17 +148,19 @@ async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
 }
 
 impl Server {
-    /// `resolv_conf` names the host's resolvers.
     pub(super) fn new(
         domain: &str,
         address: IpAddr,
-        resolv_conf: PathBuf,
+        settings: Settings,
     ) -> Result<Server, DnsError> {
         Ok(Server {
             services: RwLock::default(),
             zone: zone(domain)?,
             address,
-            forwarder: Forwarder::new(resolv_conf, address),
+            resolv_conf: ResolvConf::new(settings.resolv_conf, settings.addresses.clone()),
+            own: settings.addresses,
+            custom: RwLock::default(),
+            host: Forwarder::host(),
             forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
             tasks: TaskTracker::new(),
         })
@@ -133,6 +169,7 @@ impl Server {
     pub(super) fn update(&self, update: Update) {
         match update {
             Update::Change(change) => self.services.write().0.apply(change),
+            Update::Custom(files) => *self.custom.write() = Custom::read(&files, &self.own).0,
             Update::Serve { known } => self.services.write().1 = known,
         }
     }
@@ -157,6 +194,7 @@ impl Server {
             zone: &self.zone,
             server: self.address,
             state: known.then_some(state),
+            custom: &self.custom.read(),
         };
         decide(request, &cluster)
     }
@@ -166,18 +204,17 @@ impl Server {
         while let Ok(Ok(query)) =
             tokio::time::timeout(IDLE_TIMEOUT, read_message(&mut stream)).await
         {
-            let Ok(request) = Message::from_vec(&query) else {
+            let Some(request) = Request::parse(query, Transport::Tcp) else {
                 return;
             };
-            let bytes = match self.decide(&request) {
-                Decision::Reply(reply) => encode(&reply, &request, Transport::Tcp),
+            let response = match self.decide(&request.message) {
+                Decision::Reply(reply) => request.encode(&reply),
                 Decision::Silence => return,
-                decision => {
-                    self.look_up(decision, &request, &query, Transport::Tcp)
-                        .await
-                }
+                Decision::Forward { to, chase } => self.forward(&request, to, chase).await,
             };
-            let Some(bytes) = bytes else { return };
+            let Some(bytes) = self.counted(&request, response) else {
+                return;
+            };
             if !matches!(
                 tokio::time::timeout(IDLE_TIMEOUT, write_message(&mut stream, &bytes)).await,
                 Ok(Ok(()))
@@ -187,47 +224,42 @@ impl Server {
         }
     }
 
-    /// Asks the host's resolvers: for the query itself, or for the target of an alias.
-    async fn look_up(
+    /// Asks resolvers: for the query itself, or for the name that it has led to.
+    async fn forward(
         &self,
-        decision: Decision,
-        request: &Message,
-        query: &[u8],
-        transport: Transport,
+        request: &Request,
+        to: Option<Arc<Forwarder>>,
+        chase: Option<Box<Chase>>,
     ) -> Option<Vec<u8>> {
-        let reply = match decision {
-            Decision::Chase {
-                mut reply,
-                target,
-                kind,
-            } => {
-                match self.resolve(&target, kind, transport).await {
-                    Some(found) => add_chased(&mut reply, found),
-                    None => *reply = failure(request, ResponseCode::ServFail),
-                }
-                *reply
+        let (to, transport) = (to.as_deref().unwrap_or(&self.host), request.transport);
+        let response = match chase {
+            Some(chase) => {
+                let found = self.resolve(to, &chase, transport).await;
+                found.and_then(|found| request.encode(&chase.finish(found)))
             }
-            _ => match self.forwarder.ask(query, transport).await {
-                Some(answer) => return Some(answer),
-                None => failure(request, ResponseCode::ServFail),
-            },
+            None => {
+                let found = to.ask(&request.bytes, transport, &self.resolv_conf).await;
+                found.and_then(|found| fit(found, &request.message, transport))
+            }
         };
-        encode(&reply, request, transport)
+        response.or_else(|| request.failure())
     }
 
-    /// What the host's resolvers say of a name. A response that is truncated is asked for again over TCP: the client may have none.
+    /// A response that is truncated is asked for again over TCP: the client may have none.
     async fn resolve(
         &self,
-        name: &Name,
-        kind: RecordType,
+        to: &Forwarder,
+        chase: &Chase,
         transport: Transport,
     ) -> Option<Message> {
-        let mut query = Message::query();
+        let (mut query, mut edns) = (Message::query(), Edns::new());
         query.metadata.recursion_desired = true;
-        query.add_query(Query::query(name.clone(), kind));
+        query.add_query(Query::query(chase.target.clone(), chase.kind));
+        edns.set_max_payload(MAX_UDP_BYTES);
+        query.set_edns(edns);
         let query = &query.to_vec().ok()?;
         let ask = |transport| async move {
-            Message::from_vec(&self.forwarder.ask(query, transport).await?).ok()
+            Message::from_vec(&to.ask(query, transport, &self.resolv_conf).await?).ok()
         };
         let response = ask(transport).await?;
         if response.metadata.truncation && transport == Transport::Udp {
@@ -235,4 +267,31 @@ impl Server {
         }
         Some(response)
     }
+
+    /// Counts a query and its response in the metrics.
+    fn counted(&self, request: &Request, response: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        let response = response?;
+        if is_probe(&request.message, &self.zone) {
+            return Some(response);
+        }
+        let (query, custom) = (request.message.queries.first(), self.custom.read());
+        let block = query.and_then(|query| custom.block_of(query.name(), &self.zone));
+        let zone = block.map_or_else(|| ".".to_owned(), |(zone, _)| zone.to_ascii());
+        let labels = format!("{SERVER},zone={zone:?}");
+        let sized = match request.transport {
+            Transport::Udp => format!(r#"{labels},proto="udp""#),
+            Transport::Tcp => format!(r#"{labels},proto="tcp""#),
+        };
+        let family = if self.address.is_ipv4() { 1 } else { 2 };
+        let kind = type_label(query.map(Query::query_type));
+        Metric::Requests.count(format!(r#"{sized},family="{family}",type="{kind}""#));
+        Metric::Responses.count(format!(r#"{labels},rcode="{}""#, code_label(&response)));
+        Metric::RequestSize.observe(sized.clone(), request.bytes.len() as f64);
+        Metric::ResponseSize.observe(sized, response.len() as f64);
+        Metric::RequestDuration.observe(labels, request.received.elapsed().as_secs_f64());
+        Some(response)
+    }
 }
+
+#[cfg(test)]
+mod tests;

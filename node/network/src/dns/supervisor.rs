@@ -1,24 +1,29 @@
-//! The agent's side of the cluster DNS: keeps one process serving, feeds it, probes it, and replaces it without a gap.
+//! The agent's side of the cluster DNS: keeps one process serving each address, feeds it, probes it, and replaces it without a gap.
 //!
-//! All processes read from the same two sockets, which the agent holds too: a query that comes between two of them waits there.
+//! All processes of an address read from the same two sockets, which the agent holds too: a query that comes between two of them waits there.
 //! It must not know how names are resolved.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use health::Check;
 use hickory_proto::rr::Name;
 use node_io::Process;
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::feed::{Feed, READY};
+use super::custom::Files;
+use super::feed::{Feed, METRICS, READY, Settings, Update};
 use super::probe::{ProbeError, probe};
 use super::socket::Sockets;
-use super::{DnsConfig, DnsError, process, zone};
-use crate::services::{ServiceCache, Snapshot};
+use super::{DnsConfig, DnsError, PORT, config_map, host_resolv_conf, metrics, process, zone};
+use crate::checkpoint::Checkpoint;
+use crate::services::{ServiceCache, ServiceState, Snapshot};
 
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
 /// How long a new process may take to read all records.
@@ -41,81 +46,146 @@ enum ProcessError {
     Probe(ProbeError),
 }
 
+/// What the processes are fed from, and where they are reported.
+pub(crate) struct Sources<'a> {
+    pub(crate) client: kube::Client,
+    pub(crate) services: &'a ServiceCache,
+    /// Gives the Services of the checkpoint.
+    pub(crate) saved: &'a (dyn Fn() -> Option<Snapshot> + Sync),
+    pub(crate) check: Check,
+}
+
+impl Sources<'_> {
+    fn snapshot(&self) -> Option<Snapshot> {
+        match self.services.synced() {
+            true => Some(self.services.state().snapshot()),
+            false => (self.saved)(),
+        }
+    }
+
+    /// Whether the address leads to the user's own DNS server, as any Service's does to its endpoints. A probe goes there too.
+    fn is_replaced(&self, address: IpAddr) -> bool {
+        let selects_pods = |state: &ServiceState| {
+            let service = state.service_of_cluster_ip(address);
+            service.is_some_and(|service| service.has_selector)
+        };
+        if self.services.synced() {
+            return selects_pods(&self.services.state());
+        }
+        let mut state = ServiceState::default();
+        let changes = self
+            .snapshot()
+            .unwrap_or_default()
+            .changes_since(&Snapshot::default());
+        changes.into_iter().for_each(|change| state.apply(change));
+        selects_pods(&state)
+    }
+}
+
 /// Holds the sockets of the cluster DNS.
 pub(crate) struct Supervisor {
     config: DnsConfig,
     zone: Name,
+    listeners: Vec<Listener>,
+    custom: watch::Sender<Files>,
+    saved_custom: Checkpoint,
+    /// Those addresses of which something is wrong.
+    failing: Mutex<BTreeSet<SocketAddr>>,
+}
+
+/// One address of the cluster DNS.
+struct Listener {
     sockets: Sockets,
     /// Where the UDP socket is bound.
     address: SocketAddr,
-    /// Whether a process of a former agent serves the sockets.
-    inherited: bool,
+    /// The processes of former agents that serve the sockets.
+    former: Mutex<Vec<Process>>,
 }
 
 impl Supervisor {
-    /// Takes the sockets of the process that a former agent left, or opens them. The address may become this node's later.
+    /// Takes the sockets of the processes that a former agent left, or opens them. The addresses may become this node's later.
     pub(crate) async fn open(config: DnsConfig) -> Result<Supervisor, DnsError> {
         let zone = zone(&config.cluster_domain)?;
-        let former = process::find(&config.agent_dir);
-        let taken = former.iter().find_map(|p| process::sockets_of(p, &config));
-        let inherited = taken.is_some();
-        let sockets = match taken {
-            Some(sockets) => sockets,
-            None => {
-                process::end(former).await;
-                Sockets::bind(config.listen)?
-            }
-        };
+        let (mut others, mut inherited) = (process::find(&config.agent_dir), Vec::new());
+        for address in &config.addresses {
+            let mut taken = None;
+            let former: Vec<_> = others
+                .extract_if(.., |other| {
+                    process::sockets_of(other, *address)
+                        .map(|sockets| taken = Some(sockets))
+                        .is_some()
+                })
+                .collect();
+            inherited.push((SocketAddr::new(*address, PORT), taken, former));
+        }
+        process::end(others).await;
+        let mut listeners = Vec::new();
+        for (address, taken, former) in inherited {
+            let sockets = taken.map_or_else(|| Sockets::bind(address), Ok)?;
+            listeners.push(Listener {
+                address: sockets.udp.local_addr().map_err(DnsError::Start)?,
+                sockets,
+                former: Mutex::new(former),
+            });
+        }
+        let saved_custom = Checkpoint::new(&config.agent_dir, "coredns-custom.json");
         Ok(Supervisor {
-            address: sockets.udp.local_addr().map_err(DnsError::Start)?,
             config,
             zone,
-            sockets,
-            inherited,
+            listeners,
+            custom: watch::Sender::new(saved_custom.load().unwrap_or_default()),
+            saved_custom,
+            failing: Mutex::default(),
         })
     }
 
-    /// The ports for UDP and TCP. Where another program has the usual one, they are others.
-    pub(crate) fn ports(&self) -> std::io::Result<(u16, u16)> {
-        self.sockets.ports()
+    /// Each address with its ports for UDP and TCP. Where another program has the usual one, they are others.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (IpAddr, (u16, u16))> {
+        let listeners = self.listeners.iter();
+        listeners.filter_map(|one| Some((one.address.ip(), one.sockets.ports().ok()?)))
     }
 
-    /// Runs for ever; the process stays when this is dropped. `saved` gives the Services of the checkpoint.
-    pub(crate) async fn run(
-        &self,
-        services: &ServiceCache,
-        saved: impl Fn() -> Option<Snapshot>,
-        check: &Check,
-    ) {
-        if self.inherited {
+    /// Runs for ever; the processes stay when this is dropped.
+    pub(crate) async fn run(&self, sources: &Sources<'_>) {
+        let (client, own) = (sources.client.clone(), &self.config.addresses);
+        let each = self
+            .listeners
+            .iter()
+            .map(|one| self.keep_serving(one, sources));
+        tokio::join!(
+            config_map::follow(client, own, &self.saved_custom, &self.custom),
+            futures::future::join_all(each),
+        );
+    }
+
+    async fn keep_serving(&self, listener: &Listener, sources: &Sources<'_>) {
+        let fail = |error: ProcessError| {
+            self.failing.lock().insert(listener.address);
+            sources.check.fail(error);
+        };
+        if !listener.former.lock().is_empty() {
             // What that process knows may be newer than the checkpoint.
-            let mut progress = services.progress();
+            let mut progress = sources.services.progress();
             tokio::select! {
                 _ = progress.wait_for(|progress| progress.synced()) => {}
-                silent = self.probe(check) => check.fail(silent),
+                silent = self.probe(listener.address, sources) => fail(ProcessError::Probe(silent)),
             }
         }
         loop {
             let begun = Instant::now();
-            let first = match services.synced() {
-                true => Some(services.state().snapshot()),
-                false => saved(),
-            };
-            let Err(ended) = self.replace(first, services, check).await;
-            check.fail(ended);
+            let Err(ended) = self.replace(listener, sources).await;
+            fail(ended);
             sleep_until(begun + MIN_INTERVAL).await;
         }
     }
 
-    /// Starts a process, ends all others once it is ready, and returns when it no longer serves.
+    /// Starts a process, ends the former ones once it is ready, and returns when it no longer serves.
     async fn replace(
         &self,
-        first: Option<Snapshot>,
-        services: &ServiceCache,
-        check: &Check,
+        listener: &Listener,
+        sources: &Sources<'_>,
     ) -> Result<std::convert::Infallible, ProcessError> {
-        let former = process::find(&self.config.agent_dir);
-        let (mut child, connection) = process::spawn(&self.config, &self.sockets)?;
+        let (mut child, connection) = process::spawn(&self.config, &listener.sockets)?;
         let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let new = Process::of(pid.ok_or(ProcessError::Exited(String::new()))?)?;
         let (from, to) = connection.into_split();
@@ -126,16 +196,21 @@ impl Supervisor {
                 Ok(Err(ended)) => return ended,
                 Err(_) => return ProcessError::NotReady,
             }
-            tracing::info!(address = %self.address, pid = new.pid(), "cluster DNS is ready");
-            tokio::spawn(process::end(former));
+            tracing::info!(address = %listener.address, pid = new.pid(), "cluster DNS is ready");
+            tokio::spawn(process::end(std::mem::take(&mut *listener.former.lock())));
             tokio::select! {
                 Err(ended) = log.read() => ended,
-                silent = self.probe(check) => ProcessError::Probe(silent),
+                silent = self.probe(listener.address, sources) => ProcessError::Probe(silent),
             }
+        };
+        let feed = async {
+            // A process that takes nothing more is noticed by others.
+            let _ = self.feed(to, sources).await;
+            std::future::pending::<std::convert::Infallible>().await
         };
         let ended = tokio::select! {
             ended = watch => ended,
-            never = feed(to, first, services) => match never {},
+            never = feed => match never {},
         };
         new.signal(Signal::KILL);
         // A child has to be waited for, or it stays behind as a zombie.
@@ -144,41 +219,68 @@ impl Supervisor {
     }
 
     /// Reports each probe, and returns when the process is silent.
-    async fn probe(&self, check: &Check) -> ProbeError {
+    async fn probe(&self, address: SocketAddr, sources: &Sources<'_>) -> ProbeError {
         // At a first start the address comes a moment later.
         let begun = Instant::now();
+        let is_replaced = || sources.is_replaced(address.ip());
         loop {
-            match probe(self.address, &self.zone).await {
-                Ok(()) => check.pass(),
+            let was_replaced = sources.services.synced() && is_replaced();
+            let probed = match was_replaced {
+                true => Ok(()),
+                false => probe(address, &self.zone).await,
+            };
+            match probed.or_else(|error| is_replaced().then_some(()).ok_or(error)) {
+                Ok(()) => {
+                    let mut failing = self.failing.lock();
+                    failing.remove(&address);
+                    if failing.is_empty() {
+                        sources.check.pass();
+                    }
+                }
                 Err(silent @ ProbeError::Silent(_)) => return silent,
                 Err(_) if begun.elapsed() < 2 * PROBE_PERIOD => {}
-                Err(error) => check.fail_with_fix(
-                    error,
-                    "see the check pod-network, and whether the Node has a podCIDR",
-                ),
+                Err(error) => {
+                    self.failing.lock().insert(address);
+                    let fix = "see the check pod-network, and whether the Node has a podCIDR";
+                    sources.check.fail_with_fix(error, fix);
+                }
             }
             sleep(PROBE_PERIOD).await;
         }
     }
-}
 
-/// Sends `first`, then every change. A process that takes nothing more is noticed by others.
-async fn feed(
-    to: OwnedWriteHalf,
-    first: Option<Snapshot>,
-    services: &ServiceCache,
-) -> std::convert::Infallible {
-    let (mut feed, mut progress) = (Feed::new(to), services.progress());
-    progress.mark_changed();
-    let mut sent = feed.send(first).await;
-    while sent.is_ok() && progress.changed().await.is_ok() {
-        if services.synced() {
-            let now = services.state().snapshot();
-            sent = feed.send(Some(now)).await;
-            sleep(FEED_INTERVAL).await;
+    /// Sends all that is known, then every change.
+    async fn feed(&self, to: OwnedWriteHalf, sources: &Sources<'_>) -> std::io::Result<()> {
+        let (mut feed, services) = (Feed::new(to), sources.services);
+        let (mut progress, mut custom) = (services.progress(), self.custom.subscribe());
+        let settings = Settings {
+            addresses: self.config.addresses.clone(),
+            // The process runs in `/`.
+            resolv_conf: std::path::absolute(
+                self.config
+                    .resolv_conf
+                    .clone()
+                    .unwrap_or_else(host_resolv_conf),
+            )?,
+        };
+        feed.send_line(&settings).await?;
+        let files = custom.borrow_and_update().clone();
+        feed.send_line(&Update::Custom(files)).await?;
+        feed.send(sources.snapshot()).await?;
+        loop {
+            tokio::select! {
+                Ok(()) = custom.changed() => {
+                    let files = custom.borrow_and_update().clone();
+                    feed.send_line(&Update::Custom(files)).await?;
+                }
+                Ok(()) = progress.changed() => if services.synced() {
+                    feed.send(sources.snapshot()).await?;
+                    sleep(FEED_INTERVAL).await;
+                },
+                else => return Ok(()),
+            }
         }
     }
-    std::future::pending().await
 }
 
 /// What a process says.
@@ -200,6 +302,7 @@ impl Log {
         while let Ok(Some(line)) = self.lines.next_line().await {
             match line.trim().split_once(' ') {
                 _ if line == READY => return Ok(()),
+                Some((METRICS, counts)) => metrics::add(counts),
                 Some(("TRACE" | "DEBUG", text)) => tracing::debug!("DNS process: {text}"),
                 _ => {
                     tracing::warn!("DNS process: {}", line.trim());

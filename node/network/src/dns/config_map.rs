@@ -1,0 +1,151 @@
+//! Watches the ConfigMap `kube-system/coredns-custom`, keeps it on disk, and says in Events what of it takes no effect.
+//!
+//! All nodes find the same problems and give their Events the same names, so each exists once.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::{ConfigMap, Event, EventSource};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, Client, Resource};
+use node_io::WatchBackoff;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::custom::{Custom, Files};
+use crate::checkpoint::Checkpoint;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "coredns-custom";
+/// The most Events about one version of the ConfigMap.
+const MAX_EVENTS: usize = 10;
+/// The most characters in an Event's message.
+const MAX_MESSAGE: usize = 1000;
+/// How soon a failed write, to the disk or of an Event, is repeated.
+const RETRY_PERIOD: Duration = Duration::from_secs(10);
+
+/// Runs for ever. `files` begins with what `saved` holds; `own` are the addresses of the cluster DNS.
+pub(super) async fn follow(
+    client: Client,
+    own: &[IpAddr],
+    saved: &Checkpoint,
+    files: &watch::Sender<Files>,
+) {
+    let object = watch::Sender::new(None);
+    tokio::join!(
+        keep_saved(files.subscribe(), saved),
+        report(
+            Api::namespaced(client.clone(), NAMESPACE),
+            object.subscribe(),
+            own
+        ),
+        watch_config_map(Api::namespaced(client, NAMESPACE), |found| {
+            let data = found.as_ref().and_then(|found| found.data.clone());
+            let data = data.unwrap_or_default();
+            if *files.borrow() != data {
+                tracing::info!(keys = data.len(), "applying the ConfigMap {NAME}");
+                files.send_replace(data);
+            }
+            if *object.borrow() != found {
+                object.send_replace(found);
+            }
+        }),
+    );
+}
+
+async fn watch_config_map(api: Api<ConfigMap>, seen: impl Fn(Option<ConfigMap>)) {
+    let config = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
+    let mut events = std::pin::pin!(watcher(api, config).backoff(WatchBackoff::default()));
+    let (mut listed, mut failing) = (None, false);
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(watcher::Event::Init) => listed = None,
+            Ok(watcher::Event::InitApply(found)) => listed = Some(found),
+            Ok(watcher::Event::InitDone) => {
+                failing = false;
+                seen(listed.take());
+            }
+            Ok(watcher::Event::Apply(found)) => seen(Some(found)),
+            Ok(watcher::Event::Delete(_)) => seen(None),
+            // A master of version 0.2 refuses it for as long as it is not upgraded.
+            Err(_) if failing => {}
+            Err(error) => {
+                tracing::warn!(%error, "failed to watch the ConfigMap {NAME}; retrying");
+                failing = true;
+            }
+        }
+    }
+}
+
+async fn keep_saved(mut files: watch::Receiver<Files>, saved: &Checkpoint) {
+    while files.changed().await.is_ok() {
+        let (now, saved) = (files.borrow_and_update().clone(), saved.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || saved.save(&now)).await {
+            tracing::warn!(%error, "failed to save the ConfigMap {NAME}; retrying");
+            sleep(RETRY_PERIOD).await;
+            files.mark_changed();
+        }
+    }
+}
+
+async fn report(api: Api<Event>, mut object: watch::Receiver<Option<ConfigMap>>, own: &[IpAddr]) {
+    while object.changed().await.is_ok() {
+        let found = object.borrow_and_update().clone();
+        for event in found
+            .iter()
+            .flat_map(|found| events(found, own))
+            .collect::<Vec<_>>()
+        {
+            match api.create(&Default::default(), &event).await {
+                Ok(_) => {}
+                // Mostly another node was faster.
+                Err(kube::Error::Api(status)) if status.code < 429 => {}
+                Err(error) => {
+                    tracing::warn!(%error, "failed to record an Event about {NAME}; retrying");
+                    sleep(RETRY_PERIOD).await;
+                    object.mark_changed();
+                    break;
+                }
+            }
+        }
+    }
+}
+
+fn events(config_map: &ConfigMap, own: &[IpAddr]) -> Vec<Event> {
+    let (_, problems) = Custom::read(&config_map.data.clone().unwrap_or_default(), own);
+    let mut messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let binary = config_map.binary_data.iter().flat_map(|data| data.keys());
+    messages.extend(binary.map(|key| format!("{key} is ignored: move it from binaryData to data")));
+    if messages.len() > MAX_EVENTS {
+        let more = messages.split_off(MAX_EVENTS - 1).len();
+        messages.push(format!("{more} more problems are not shown"));
+    }
+    let (mut kind, mut reason) = ("Warning", "InvalidDNSConfig");
+    if messages.is_empty() {
+        (kind, reason) = ("Normal", "DNSConfigApplied");
+        messages.push("The cluster DNS uses all keys".to_owned());
+    }
+    let version = config_map.metadata.resource_version.as_deref();
+    let now = Time(k8s_openapi::jiff::Timestamp::now());
+    let event = |(index, message): (usize, &String)| Event {
+        metadata: ObjectMeta {
+            name: Some(format!("{NAME}.{}.{index}", version.unwrap_or("0"))),
+            ..ObjectMeta::default()
+        },
+        involved_object: config_map.object_ref(&()),
+        type_: Some(kind.to_owned()),
+        reason: Some(reason.to_owned()),
+        message: Some(message.chars().take(MAX_MESSAGE).collect()),
+        source: Some(EventSource {
+            component: Some("cluster-dns".to_owned()),
+            host: None,
+        }),
+        count: Some(1),
+        first_timestamp: Some(now.clone()),
+        last_timestamp: Some(now.clone()),
+        ..Event::default()
+    };
+    messages.iter().enumerate().map(event).collect()
+}

@@ -1,0 +1,388 @@
+//! The ConfigMap `coredns-custom` as k3s defines it: `*.server` holds server blocks, `*.override` more directives of the main block.
+//!
+//! Pure. What is wrong is left out and named; the rest takes effect. It must not know the API or sockets.
+
+mod file;
+mod forward;
+mod hosts;
+mod rewrite;
+mod syntax;
+mod template;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::{Name, RecordType};
+use ipnet::IpNet;
+
+use self::file::ZoneFile;
+use self::forward::Forward;
+use self::hosts::Hosts;
+use self::rewrite::Rewrite;
+use self::syntax::{Directive, SyntaxError};
+use self::template::Template;
+use super::outcome::Outcome;
+
+/// The ConfigMap's data.
+pub(super) type Files = BTreeMap<String, String>;
+
+/// Where k3s mounts the ConfigMap.
+const MOUNT: &str = "/etc/coredns/custom/";
+
+/// Something that takes no effect.
+#[derive(Debug, thiserror::Error)]
+#[error("{key}, line {line}: {error}")]
+pub(super) struct Problem {
+    key: String,
+    line: usize,
+    error: ConfigError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ConfigError {
+    #[error("{0}. The whole key is ignored")]
+    Syntax(SyntaxError),
+    #[error(
+        "the key is ignored: its name must end in .server or .override, or a directive must name it as a file"
+    )]
+    UnusedKey,
+    #[error("{0:?} is ignored: the directives are file, forward, hosts, rewrite and template")]
+    Directive(String),
+    #[error("the option {0:?} is not supported and has no effect")]
+    Option(String),
+    #[error("the directive is ignored: expected `{0}`")]
+    Usage(&'static str),
+    #[error("{0:?} is not a domain name")]
+    Name(String),
+    #[error("{0:?} is ignored: only plain DNS on port 53 is served")]
+    Listener(String),
+    #[error(
+        "{0:?} is ignored: expected `ZONE {{ DIRECTIVES }}`; directives alone go into a key that ends in .override"
+    )]
+    NoBlock(String),
+    #[error(
+        "the zone {0} is ignored: an earlier block has it; for \".\" use a key that ends in .override"
+    )]
+    DuplicateZone(Name),
+    #[error("the file {0:?} is not in the ConfigMap: add it as a key, and name it {MOUNT}KEY")]
+    NoFile(String),
+    #[error("the zone file {0:?} is ignored: {1}")]
+    ZoneFile(String, file::RecordError),
+    #[error("the hosts entry {0:?} is ignored: expected an IP address and names")]
+    HostsEntry(String),
+    #[error(
+        "forward is ignored: {0:?} is not IP, IP:PORT or /etc/resolv.conf (TLS is not supported)"
+    )]
+    Resolver(String),
+    #[error("forward is ignored: {0} is the cluster DNS itself")]
+    Loop(IpAddr),
+    #[error("the directive is ignored: {0}")]
+    Regex(#[from] regex::Error),
+    #[error(
+        "template is ignored: {0:?} is not one of .Name, .Zone, .Type, .Class, .Group.NAME and `index .Match N`"
+    )]
+    Expression(String),
+    #[error("template is ignored: {0:?} is not a record: {1}")]
+    Record(String, file::RecordError),
+}
+
+/// What directives are read with.
+struct Context<'a> {
+    files: &'a Files,
+    /// The addresses of the cluster DNS.
+    own: &'a [IpAddr],
+    key: &'a str,
+    /// The zones of the block.
+    zones: Vec<Name>,
+    is_main: bool,
+    used: Vec<&'a str>,
+    problems: Vec<Problem>,
+}
+
+impl<'a> Context<'a> {
+    fn report(&mut self, line: usize, error: ConfigError) {
+        let key = self.key.to_owned();
+        self.problems.push(Problem { key, line, error });
+    }
+
+    fn unsupported(&mut self, option: &Directive) {
+        let words: Vec<_> = option.words().collect();
+        self.report(option.line, ConfigError::Option(words.join(" ")));
+    }
+
+    fn file(&mut self, path: &str) -> Result<&'a str, ConfigError> {
+        let found = self
+            .files
+            .get_key_value(path.strip_prefix(MOUNT).unwrap_or(path));
+        let (key, text) = found.ok_or_else(|| ConfigError::NoFile(path.to_owned()))?;
+        self.used.push(key);
+        Ok(text)
+    }
+
+    /// The zones that these words name, or else those of the block.
+    fn zones_or_own(&self, words: &[&str]) -> Result<Vec<Name>, ConfigError> {
+        match words {
+            [] => Ok(self.zones.clone()),
+            _ => zones(words),
+        }
+    }
+
+    fn parse(&mut self, text: &str) -> Vec<Directive> {
+        syntax::parse(text).unwrap_or_else(|(line, error)| {
+            self.report(line, ConfigError::Syntax(error));
+            Vec::new()
+        })
+    }
+}
+
+fn name(text: &str) -> Result<Name, ConfigError> {
+    let name = Name::from_str_relaxed(text)
+        .ok()
+        .filter(|_| !text.is_empty());
+    let mut name = name.ok_or_else(|| ConfigError::Name(text.to_owned()))?;
+    name.set_fqdn(true);
+    Ok(name.to_lowercase())
+}
+
+/// A CIDR stands for its reverse zones.
+fn zones(words: &[&str]) -> Result<Vec<Name>, ConfigError> {
+    let mut zones = Vec::new();
+    for word in words {
+        let Ok(cidr) = word.parse::<IpNet>() else {
+            zones.push(name(word)?);
+            continue;
+        };
+        let bits = if cidr.addr().is_ipv4() { 8 } else { 4 };
+        let labels = cidr.prefix_len().div_ceil(bits);
+        let parts = cidr.trunc().subnets(labels * bits).into_iter().flatten();
+        zones.extend(parts.map(|part| Name::from(part.addr()).trim_to(usize::from(labels) + 2)));
+    }
+    Ok(zones)
+}
+
+/// The zones of a `fallthrough`.
+fn fallthrough(words: &[&str]) -> Result<Vec<Name>, ConfigError> {
+    zones(if words.is_empty() { &["."] } else { words })
+}
+
+fn within(zones: &[Name], name: &Name) -> bool {
+    zones.iter().any(|zone| zone.zone_of(name))
+}
+
+/// A name as CoreDNS matches it: in lower case, with the final dot.
+fn text(name: &Name) -> String {
+    name.to_lowercase().to_ascii()
+}
+
+/// The directives of a server block. They apply in CoreDNS's order, whatever their order in the text.
+#[derive(Debug, Default)]
+pub(super) struct Block {
+    rewrites: Vec<Rewrite>,
+    templates: Vec<Template>,
+    hosts: Vec<Hosts>,
+    kubernetes: bool,
+    files: Vec<ZoneFile>,
+    forwards: Vec<Forward>,
+}
+
+impl Block {
+    fn read(&mut self, directives: &[Directive], context: &mut Context<'_>) {
+        for directive in directives {
+            if let Err(error) = self.add(directive, context) {
+                context.report(directive.line, error);
+            }
+        }
+    }
+
+    fn add(&mut self, directive: &Directive, context: &mut Context<'_>) -> Result<(), ConfigError> {
+        match directive.name.as_str() {
+            "rewrite" => self.rewrites.push(Rewrite::read(directive, context)?),
+            "template" => self.templates.push(Template::read(directive, context)?),
+            "hosts" => self.hosts.push(Hosts::read(directive, context)?),
+            "file" => self.files.extend(ZoneFile::read(directive, context)?),
+            "forward" => self.forwards.push(Forward::read(directive, context)?),
+            // What these ask for is always done.
+            "kubernetes" | "cache" | "errors" | "loop" | "reload" | "loadbalance"
+            | "prometheus" => {
+                self.kubernetes |= directive.name == "kubernetes";
+                let seconds = directive.arguments.first().and_then(|s| s.parse().ok());
+                let is_short = |seconds: u64| seconds < super::cache::MAX_TTL.as_secs();
+                if directive.name == "cache" && seconds.is_some_and(is_short) {
+                    context.unsupported(directive);
+                }
+                directive.block.iter().for_each(|o| context.unsupported(o));
+            }
+            other => return Err(ConfigError::Directive(other.to_owned())),
+        }
+        Ok(())
+    }
+
+    fn rewrite(&self, name: &Name) -> Name {
+        let mut name = name.clone();
+        for rule in &self.rewrites {
+            if let Some(rewritten) = rule.apply(&name) {
+                name = rewritten;
+                if rule.is_last {
+                    break;
+                }
+            }
+        }
+        name
+    }
+
+    fn answer(&self, name: &Name, kind: RecordType, cluster: ClusterLookup<'_>) -> Option<Outcome> {
+        let from_file = || {
+            let files = self.files.iter().filter(|file| file.origin.zone_of(name));
+            let closest = files.max_by_key(|file| file.origin.iter().len())?;
+            closest.answer(name, kind)
+        };
+        let from_template = self.templates.iter().find_map(|t| t.answer(name, kind));
+        from_template
+            .or_else(|| self.hosts.iter().find_map(|hosts| hosts.answer(name, kind)))
+            .or_else(|| self.kubernetes.then(|| cluster(name))?)
+            .or_else(from_file)
+    }
+
+    fn forward(&self, name: &Name) -> Option<&Forward> {
+        self.forwards.iter().find(|forward| forward.takes(name))
+    }
+}
+
+/// What the cluster's Services say of a name; nothing if it is not theirs.
+pub(super) type ClusterLookup<'a> = &'a dyn Fn(&Name) -> Option<Outcome>;
+
+/// All server blocks.
+#[derive(Debug)]
+pub(super) struct Custom {
+    main: Block,
+    blocks: Vec<Block>,
+    /// Zones, each with the index of its block.
+    zones: BTreeMap<Name, usize>,
+}
+
+impl Default for Custom {
+    fn default() -> Custom {
+        let main = Block {
+            kubernetes: true,
+            ..Block::default()
+        };
+        Custom {
+            main,
+            blocks: Vec::new(),
+            zones: BTreeMap::new(),
+        }
+    }
+}
+
+impl Custom {
+    /// `own` are the addresses of the cluster DNS.
+    pub(super) fn read(files: &Files, own: &[IpAddr]) -> (Custom, Vec<Problem>) {
+        let mut custom = Custom::default();
+        let mut context = Context {
+            files,
+            own,
+            key: "",
+            zones: Vec::new(),
+            is_main: false,
+            used: Vec::new(),
+            problems: Vec::new(),
+        };
+        for (key, text) in files {
+            context.key = key;
+            context.is_main = key.ends_with(".override");
+            if context.is_main {
+                context.zones = vec![Name::root()];
+                let directives = context.parse(text);
+                custom.main.read(&directives, &mut context);
+            } else if key.ends_with(".server") {
+                for block in context.parse(text) {
+                    custom.add(&block, &mut context);
+                }
+            } else {
+                continue;
+            }
+            context.used.push(key);
+        }
+        for key in files.keys() {
+            if !context.used.contains(&key.as_str()) {
+                context.key = key;
+                context.report(1, ConfigError::UnusedKey);
+            }
+        }
+        (custom, context.problems)
+    }
+
+    fn add(&mut self, server: &Directive, context: &mut Context<'_>) {
+        if server.block.is_empty() {
+            return context.report(server.line, ConfigError::NoBlock(server.name.clone()));
+        }
+        context.zones.clear();
+        let words = server.words().map(|word| word.trim_end_matches(','));
+        for word in words.filter(|word| !word.is_empty()) {
+            let plain = word.strip_prefix("dns://").unwrap_or(word);
+            let plain = plain.strip_suffix(":53").unwrap_or(plain);
+            let named = match plain.contains(':') && plain.parse::<IpNet>().is_err() {
+                true => Err(ConfigError::Listener(word.to_owned())),
+                false => zones(&[plain]),
+            };
+            let named = named.map_err(|error| context.report(server.line, error));
+            for zone in named.unwrap_or_default() {
+                if zone.is_root() || self.zones.contains_key(&zone) {
+                    context.report(server.line, ConfigError::DuplicateZone(zone));
+                } else {
+                    self.zones.insert(zone.clone(), self.blocks.len());
+                    context.zones.push(zone);
+                }
+            }
+        }
+        let mut block = Block::default();
+        block.read(&server.block, context);
+        self.blocks.push(block);
+    }
+
+    /// The zone and block that serve a name, unless that is the main block. A zone around the cluster's domain does not hide it.
+    pub(super) fn block_of(&self, name: &Name, domain: &Name) -> Option<(&Name, &Block)> {
+        if self.zones.is_empty() {
+            return None;
+        }
+        let least = if domain.zone_of(name) {
+            domain.iter().len()
+        } else {
+            1
+        };
+        let mut lengths = (least..=name.iter().len()).rev();
+        let (zone, index) = lengths.find_map(|n| self.zones.get_key_value(&name.trim_to(n)))?;
+        Some((zone, self.blocks.get(*index)?))
+    }
+
+    /// The name after rewrites, and what is known of that.
+    pub(super) fn find(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        domain: &Name,
+        cluster: ClusterLookup<'_>,
+    ) -> (Name, Outcome) {
+        let mut name = name.clone();
+        if let Some((_, block)) = self.block_of(&name, domain) {
+            name = block.rewrite(&name);
+            if let Some(outcome) = block.answer(&name, kind, cluster) {
+                return (name, outcome);
+            }
+            match block.forward(&name).map(Forward::outcome) {
+                Some(Some(outcome)) => return (name, outcome),
+                // It forwards to the cluster DNS itself.
+                Some(None) => {}
+                None => return (name, Outcome::empty(ResponseCode::ServFail)),
+            }
+        }
+        let name = self.main.rewrite(&name);
+        let outcome = self.main.answer(&name, kind, cluster);
+        let outcome = outcome.or_else(|| self.main.forward(&name)?.outcome());
+        (name, outcome.unwrap_or(Outcome::Forward(None)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,52 @@
+//! What is known about one name, whoever knows it: the cluster's Services, or a directive of `coredns-custom`.
+
+use std::sync::Arc;
+
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::{Name, Record};
+
+use super::forward::Forwarder;
+
+/// The code and the sections of a response.
+#[derive(Debug, Default)]
+pub(super) struct Answer {
+    pub(super) code: ResponseCode,
+    pub(super) answers: Vec<Record>,
+    pub(super) authorities: Vec<Record>,
+    pub(super) additionals: Vec<Record>,
+}
+
+/// What is known about a name.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Answer(Answer),
+    /// The name stands for another one, which is looked up in turn.
+    Alias {
+        target: Name,
+        ttl: u32,
+    },
+    /// These resolvers must be asked, or else the host's.
+    Forward(Option<Arc<Forwarder>>),
+}
+
+impl Outcome {
+    pub(super) fn empty(code: ResponseCode) -> Outcome {
+        Outcome::negative(code, None)
+    }
+
+    /// No such name or no such record, for as long as the start of authority says.
+    pub(super) fn negative(code: ResponseCode, soa: Option<Record>) -> Outcome {
+        Outcome::Answer(Answer {
+            code,
+            authorities: soa.into_iter().collect(),
+            ..Answer::default()
+        })
+    }
+
+    pub(super) fn records(answers: Vec<Record>) -> Outcome {
+        Outcome::Answer(Answer {
+            answers,
+            ..Answer::default()
+        })
+    }
+}

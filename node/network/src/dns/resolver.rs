@@ -1,0 +1,172 @@
+//! One upstream resolver: how it is asked, and whether it responds.
+//!
+//! A query that fails proves nothing, as one name may be slow. It starts health checks, which go on until one is answered.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+
+use super::metrics::{Metric, code_label};
+use super::response::Transport;
+
+/// How long a query may take.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a health check may take, and the time between two.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// After so many failed health checks in a row the resolver is down.
+const MAX_FAILS: u32 = 2;
+/// The buffer for one response, in bytes.
+const MAX_MESSAGE_BYTES: usize = 65_535;
+
+#[derive(Debug)]
+pub(super) struct Resolver {
+    pub(super) address: SocketAddr,
+    fails: AtomicU32,
+    checking: AtomicBool,
+}
+
+impl Resolver {
+    pub(super) fn new(address: SocketAddr) -> Arc<Resolver> {
+        Arc::new(Resolver {
+            address,
+            fails: AtomicU32::new(0),
+            checking: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.fails.load(Relaxed) >= MAX_FAILS
+    }
+
+    fn labels(&self) -> String {
+        format!(r#"proxy_name="forward",to="{}""#, self.address)
+    }
+
+    pub(super) async fn ask(
+        self: &Arc<Self>,
+        query: &[u8],
+        transport: Transport,
+    ) -> Option<Vec<u8>> {
+        let begun = Instant::now();
+        match self.exchange(query, transport, QUERY_TIMEOUT).await {
+            Ok(response) => {
+                self.fails.store(0, Relaxed);
+                let labels = format!(r#"{},rcode="{}""#, self.labels(), code_label(&response));
+                Metric::ForwardDuration.observe(labels, begun.elapsed().as_secs_f64());
+                Some(response)
+            }
+            Err(error) => {
+                tracing::debug!(resolver = %self.address, %error, "upstream DNS query failed");
+                if !self.checking.swap(true, Relaxed) {
+                    tokio::spawn(check_health(Arc::downgrade(self), transport));
+                }
+                None
+            }
+        }
+    }
+
+    async fn exchange(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        limit: Duration,
+    ) -> std::io::Result<Vec<u8>> {
+        match transport {
+            Transport::Udp => timeout(limit, ask_udp(self.address, query)).await?,
+            Transport::Tcp => timeout(limit, ask_tcp(self.address, query)).await?,
+        }
+    }
+}
+
+/// Asks for the root's name servers until any response comes, or the resolver is no longer configured.
+async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
+    while let Some(resolver) = resolver.upgrade() {
+        let mut query = Message::query();
+        query.metadata.recursion_desired = true;
+        query.add_query(Query::query(Name::root(), RecordType::NS));
+        let query = query.to_vec().unwrap_or_default();
+        let answers = async |transport| {
+            resolver
+                .exchange(&query, transport, CHECK_TIMEOUT)
+                .await
+                .is_ok()
+        };
+        // One that only refuses TCP must go on serving the many queries over UDP.
+        if answers(transport).await
+            || (transport == Transport::Tcp && answers(Transport::Udp).await)
+        {
+            resolver.fails.store(0, Relaxed);
+            resolver.checking.store(false, Relaxed);
+            return;
+        }
+        Metric::HealthCheckFailures.count(resolver.labels());
+        if resolver.fails.fetch_add(1, Relaxed) == MAX_FAILS - 1 {
+            tracing::warn!(resolver = %resolver.address, "upstream resolver does not respond; skipping it until it does");
+        }
+        drop(resolver);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Whether a response belongs to a query: the same id and the mark of a response.
+fn is_response_to(response: &[u8], query: &[u8]) -> bool {
+    response.len() >= 12 && response[..2] == query[..2] && response[2] & 0x80 != 0
+}
+
+async fn ask_udp(resolver: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
+    let any: IpAddr = match resolver {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    // A new socket for each query has a new random port, which makes forged responses hard.
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(resolver).await?;
+    socket.send(query).await?;
+    let mut buffer = vec![0; MAX_MESSAGE_BYTES];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        if is_response_to(&buffer[..length], query) {
+            buffer.truncate(length);
+            return Ok(buffer);
+        }
+    }
+}
+
+async fn ask_tcp(resolver: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(resolver).await?;
+    write_message(&mut stream, query).await?;
+    let response = read_message(&mut stream).await?;
+    if is_response_to(&response, query) {
+        Ok(response)
+    } else {
+        Err(std::io::Error::other(
+            "the response does not match the query",
+        ))
+    }
+}
+
+/// Sends a message with its length before it, as TCP needs it.
+pub(super) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(std::io::Error::other)?;
+    let mut bytes = Vec::with_capacity(message.len() + 2);
+    bytes.extend(length.to_be_bytes());
+    bytes.extend(message);
+    stream.write_all(&bytes).await
+}
+
+/// Receives a message with its length before it.
+pub(super) async fn read_message(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let length = stream.read_u16().await?;
+    let mut message = vec![0; usize::from(length)];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}

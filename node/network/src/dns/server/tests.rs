@@ -1,0 +1,218 @@
+//! Tests of the cluster DNS with real sockets, all on loopback.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use hickory_proto::rr::{RData, Record, RecordType};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::services::ServiceInfo;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A resolver that has 200 addresses for names that begin with `big`, and one for all others.
+#[derive(Default)]
+struct Upstream {
+    silent: AtomicBool,
+    /// Queries for addresses.
+    asked: AtomicUsize,
+}
+
+impl Upstream {
+    fn respond(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let request = Message::from_vec(query).ok()?;
+        let query = request.queries.first()?;
+        let is_address = query.query_type() == RecordType::A;
+        self.asked.fetch_add(usize::from(is_address), Relaxed);
+        let is_big = query.name().to_ascii().starts_with("big");
+        let mut reply = failure(&request, ResponseCode::NoError);
+        reply.add_answers((0..if is_big { 200 } else { 1 }).map(|n| {
+            let address = RData::from(IpAddr::from([192, 0, 2, n]));
+            Record::from_rdata(query.name().clone(), 60, address)
+        }));
+        encode(&reply, &request, transport).filter(|_| !self.silent.load(Relaxed))
+    }
+
+    async fn start() -> (Arc<Upstream>, SocketAddr) {
+        let (udp, tcp, address) = loop {
+            let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let address = tcp.local_addr().expect("an address");
+            if let Ok(udp) = UdpSocket::bind(address).await {
+                break (udp, tcp, address);
+            }
+        };
+        let upstream = Arc::new(Upstream::default());
+        let (first, second) = (upstream.clone(), upstream.clone());
+        tokio::spawn(async move {
+            let mut buffer = [0; 512];
+            while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
+                send(
+                    &udp,
+                    first.respond(&buffer[..length], Transport::Udp),
+                    client,
+                )
+                .await;
+            }
+        });
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = tcp.accept().await {
+                let query = read_message(&mut stream).await.expect("a query");
+                let response = second.respond(&query, Transport::Tcp).expect("a response");
+                write_message(&mut stream, &response).await.expect("sent");
+            }
+        });
+        (upstream, address)
+    }
+}
+
+struct Client {
+    udp: SocketAddr,
+    tcp: SocketAddr,
+}
+
+/// Serves Services of the namespace `ns`, with these directives in the main block.
+fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &str) -> Client {
+    let settings = Settings {
+        addresses: vec![address],
+        resolv_conf: "/dev/null".into(),
+    };
+    let server = Arc::new(Server::new("cluster.local", address, settings).expect("a server"));
+    for (name, spec) in services {
+        let service = json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec});
+        let service = serde_json::from_value(service).expect("a Service");
+        let service = ServiceInfo::from_api(&service).expect("complete");
+        server.services.write().0.apply_service(service);
+    }
+    server.update(Update::Custom(
+        [("a.override".into(), directives.into())].into(),
+    ));
+    server.update(Update::Serve { known: true });
+    let sockets = Sockets::bind(SocketAddr::new(address, 0)).expect("sockets");
+    let (udp, tcp) = sockets.ports().expect("ports");
+    tokio::spawn(async move { server.serve(sockets, &CancellationToken::new()).await });
+    Client {
+        udp: SocketAddr::new(address, udp),
+        tcp: SocketAddr::new(address, tcp),
+    }
+}
+
+impl Client {
+    async fn ask(&self, name: &str, kind: RecordType, transport: Transport) -> Message {
+        let mut query = Message::query();
+        query.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+        let query = query.to_vec().expect("bytes");
+        let exchange = async {
+            if transport == Transport::Tcp {
+                let mut stream = TcpStream::connect(self.tcp).await?;
+                write_message(&mut stream, &query).await?;
+                return read_message(&mut stream).await;
+            }
+            let (socket, mut buffer) = (UdpSocket::bind((self.udp.ip(), 0)).await?, [0; 512]);
+            socket.send_to(&query, self.udp).await?;
+            let length = socket.recv(&mut buffer).await?;
+            Ok(buffer[..length].to_vec())
+        };
+        let response = timeout(TIMEOUT, exchange).await.expect("in time");
+        Message::from_vec(&response.expect("a response")).expect("a message")
+    }
+
+    async fn answers(&self, name: &str, kind: RecordType) -> Vec<String> {
+        let answers = self.ask(name, kind, Transport::Udp).await.answers;
+        answers
+            .iter()
+            .map(|r| format!("{} {}", r.name, r.data))
+            .collect()
+    }
+}
+
+#[tokio::test]
+async fn a_silent_resolver_is_left_out_until_it_is_back() {
+    let ((first, a), (_second, b)) = (Upstream::start().await, Upstream::start().await);
+    let directives = format!("forward . {a} {b} {{ policy sequential }}");
+    let client = start(Ipv4Addr::LOCALHOST.into(), &[], &directives);
+    let mut names = (0..).map(|n| format!("name{n}.example."));
+    for silent in [true, false] {
+        first.silent.store(silent, Relaxed);
+        let until_it_is_noticed = async {
+            for name in &mut names {
+                let before = first.asked.load(Relaxed);
+                assert_eq!(client.answers(&name, RecordType::A).await.len(), 1);
+                if (first.asked.load(Relaxed) == before) == silent {
+                    break;
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        timeout(TIMEOUT, until_it_is_noticed)
+            .await
+            .expect("noticed");
+    }
+    let page = crate::dns::cluster_dns_metrics();
+    let failures =
+        format!(r#"coredns_proxy_healthcheck_failures_total{{proxy_name="forward",to="{a}"}}"#);
+    assert!(page.contains(&failures), "{page}");
+}
+
+#[tokio::test]
+async fn chains_and_large_answers_pass_through_resolvers() {
+    let (_upstream, address) = Upstream::start().await;
+    let alias = |to: &str| json!({"type": "ExternalName", "externalName": to});
+    let services = [
+        ("a", alias("b.ns.svc.cluster.local")),
+        ("b", alias("old.example")),
+        ("c", alias("big.example")),
+    ];
+    let directives = format!(
+        "rewrite name old.example new.example\nforward tcp {address} {{ force_tcp }}\nforward . {address}"
+    );
+    let client = start(Ipv4Addr::LOCALHOST.into(), &services, &directives);
+    let chain = [
+        "a.ns.svc.cluster.local. b.ns.svc.cluster.local.",
+        "b.ns.svc.cluster.local. old.example.",
+        "old.example. 192.0.2.0",
+    ];
+    assert_eq!(
+        client
+            .answers("a.ns.svc.cluster.local.", RecordType::A)
+            .await,
+        chain
+    );
+    for (name, records) in [
+        ("big.example.", 200),
+        ("big.tcp.", 200),
+        ("c.ns.svc.cluster.local.", 201),
+    ] {
+        let cut = client.ask(name, RecordType::A, Transport::Udp).await;
+        assert!(cut.metadata.truncation && cut.answers.len() > 20, "{cut}");
+        let whole = client.ask(name, RecordType::A, Transport::Tcp).await;
+        assert!(
+            !whole.metadata.truncation && whole.answers.len() == records,
+            "{whole}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn ipv6_is_served_and_named() {
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        return skip::because("the machine has no IPv6 on loopback".to_owned());
+    }
+    let web = json!({"clusterIP": "fd43::5", "clusterIPs": ["fd43::5", "10.43.0.5"]});
+    let client = start(Ipv6Addr::LOCALHOST.into(), &[("web", web)], "");
+    let name = "web.ns.svc.cluster.local.";
+    assert_eq!(
+        client.answers(name, RecordType::AAAA).await,
+        [format!("{name} fd43::5")]
+    );
+    assert_eq!(
+        client.answers(name, RecordType::A).await,
+        [format!("{name} 10.43.0.5")]
+    );
+    let reverse = Name::from("fd43::5".parse::<IpAddr>().expect("an address")).to_ascii();
+    assert_eq!(
+        client.answers(&reverse, RecordType::PTR).await,
+        [format!("{reverse} {name}")]
+    );
+}

@@ -1,0 +1,63 @@
+//! The task of the cluster DNS.
+
+use std::sync::Arc;
+
+use tokio_util::task::TaskTracker;
+
+use super::{Shared, TaskResult, supervise};
+use crate::dns::{self, DnsConfig, PORT, Sources, Supervisor};
+use crate::proxy::{HostPort, Saved};
+use crate::services::Protocol;
+
+const FIX: &str = "the agent restarts the DNS process; if this lasts, see the agent's log, \
+                   and let the host's firewall accept traffic on lo";
+
+/// Starts the cluster DNS, or ends what an agent left running before it was turned off.
+pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
+    let config = &shared.network.config;
+    if config.dns && !config.cluster_dns.is_empty() {
+        supervise(tasks, shared, "dns-task", run);
+    } else {
+        let agent_dir = config.agent_dir.clone();
+        tasks.spawn(async move { dns::halt(&agent_dir).await });
+    }
+}
+
+async fn run(shared: Arc<Shared>) -> TaskResult {
+    let (network, config) = (&shared.network, &shared.network.config);
+    let config = DnsConfig {
+        addresses: config.cluster_dns.clone(),
+        resolv_conf: config.resolv_conf.clone(),
+        cluster_domain: config.cluster_domain.clone(),
+        agent_dir: config.agent_dir.clone(),
+    };
+    let dns = Supervisor::open(config).await?;
+    network.agent.set_dns_redirects(redirects(&dns));
+    let sources = Sources {
+        client: network.client.clone(),
+        services: &network.services,
+        saved: &|| Some(shared.saved_services.load::<Saved>()?.services),
+        check: shared.check("dns", FIX),
+    };
+    dns.run(&sources).await;
+    Ok(())
+}
+
+/// What leads questions to the cluster DNS where another program has its port, as a DNS server for the local network does.
+fn redirects(dns: &Supervisor) -> Vec<HostPort> {
+    let all = dns.ports().flat_map(|(address, (udp, tcp))| {
+        [(address, Protocol::Udp, udp), (address, Protocol::Tcp, tcp)]
+    });
+    let moved = all.filter(|(_, _, own)| *own != PORT);
+    let redirects = moved.map(|(address, protocol, own)| {
+        tracing::info!(%address, port = PORT, own, ?protocol, "cluster DNS port is in use by another program; redirecting queries");
+        HostPort {
+            host_ip: Some(address),
+            host_port: PORT,
+            protocol,
+            pod_ip: address,
+            container_port: own,
+        }
+    });
+    redirects.collect()
+}

@@ -1,0 +1,122 @@
+//! The cluster DNS follows `coredns-custom` and `--resolv-conf`, and gives way to a `kube-dns` with a selector. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Machine, Network, Process, contains, eventually, ready_nodes, run};
+
+/// What a busy machine may take for one step.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+const CUSTOM: &str = r#"
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: coredns-custom, namespace: kube-system}
+data:
+  lab.server: |
+    lab.example:53 {
+      whoami
+      file /etc/coredns/custom/lab.db
+    }
+  lab.db: |
+    @       IN SOA ns hostmaster 1 7200 1800 86400 30
+    *.apps  IN A   192.0.2.80
+  names.override: rewrite name api.example kubernetes.default.svc.cluster.local
+"#;
+
+/// Every name has the address 192.0.2.9.
+const RESOLVER: &str = "
+import socket
+s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+s.bind(('127.0.0.2', 53))
+while True:
+    query, client = s.recvfrom(512)
+    question = query[12:query.index(0, 12) + 5]
+    record = bytes.fromhex('c00c 0001 0001 00000001 0004 c0000209')
+    s.sendto(query[:2] + bytes.fromhex('8180 0001 0001 0000 0000') + question + record, client)
+";
+
+fn sh(machine: &Machine, script: &str) -> Result<String> {
+    run(machine.host.command("sh").args(["-ec", script]), "")?.ok()
+}
+
+fn look_up(machine: &Machine, name: &str) -> Result<String> {
+    sh(
+        machine,
+        &format!("busybox nslookup -type=a {name}. 10.43.0.10"),
+    )
+}
+
+fn resolves(machine: &Machine, name: &str, address: &str) -> Result<()> {
+    eventually(name, TIMEOUT, || {
+        contains(&look_up(machine, name)?, &format!("Address: {address}\n"))
+    })
+}
+
+/// The id of the machine's DNS process.
+fn dns_process(machine: &Machine) -> Result<String> {
+    let agent = machine.data_dir().canonicalize()?.join("agent");
+    let line = format!("^xebec-dns cluster-dns --agent-dir={} ", agent.display());
+    Ok(run(std::process::Command::new("pgrep").args(["-f", &line]), "")?.stdout)
+}
+
+#[test]
+fn own_names_resolve_also_without_a_master() -> Result<()> {
+    let (network, files) = (Network::new()?, tempfile::tempdir()?);
+    let (first, second) = (network.host(10)?, network.host(11)?);
+    let resolv_conf = files.path().join("resolv.conf");
+    std::fs::write(&resolv_conf, "nameserver 127.0.0.2\n")?;
+    let log = files.path().join("resolver.log");
+    let _resolver = Process::start(second.command("python3").args(["-c", RESOLVER]), &log)?;
+    let server = format!("--server=https://{}:6443", first.address);
+    let advertise = format!("--advertise-address={}", first.address);
+    let mut master = Machine::start(first, "server", "master", &[advertise])?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let token = tests::token(&master.kubeconfig(), &["create"])?;
+    let flags = [
+        server,
+        format!("--token={}", token.trim()),
+        format!("--resolv-conf={}", resolv_conf.display()),
+    ];
+    let mut worker = Machine::start(second, "agent", "worker", &flags)?;
+    ready_nodes(&kubectl, 2)?;
+    resolves(&worker, "far.example", "192.0.2.9")?;
+
+    kubectl.run_with("apply -f -", CUSTOM)?;
+    resolves(&master, "api.example", "10.43.0.1")?;
+    resolves(&worker, "shop.apps.lab.example", "192.0.2.80")?;
+    eventually("one Event, and metrics", TIMEOUT, || {
+        let events =
+            kubectl.run("-n kube-system events --for configmap/coredns-custom --no-headers")?;
+        contains(&events, r#"lab.server, line 2: "whoami" is ignored"#)?;
+        ensure!(events.lines().count() == 1, "{events}");
+        let metrics = kubectl.run("get --raw /api/v1/nodes/worker/proxy/metrics")?;
+        contains(
+            &metrics,
+            r#"coredns_dns_responses_total{server="dns://:53",zone="lab.example.",rcode="NOERROR"}"#,
+        )
+    })?;
+
+    // Nobody answers at the address now, which must not count against the node's own process.
+    let process = dns_process(&worker)?;
+    let select = |selector: &str| {
+        let patch = format!(r#"{{"spec":{{"selector":{selector}}}}}"#);
+        kubectl.run(&format!("-n kube-system patch service kube-dns -p {patch}"))
+    };
+    select(r#"{"app":"none"}"#)?;
+    eventually("the address is the Service's", TIMEOUT, || {
+        ensure!(look_up(&worker, "api.example").is_err());
+        Ok(())
+    })?;
+    std::thread::sleep(Duration::from_secs(7));
+    select("null")?;
+    resolves(&worker, "api.example", "10.43.0.1")?;
+    ensure!(dns_process(&worker)? == process);
+
+    master.kill()?;
+    worker.process.take().map_or(Ok(()), |agent| agent.stop())?;
+    sh(&worker, &format!("kill -KILL {process}"))?;
+    worker.spawn()?;
+    resolves(&worker, "shop.apps.lab.example", "192.0.2.80")
+}
