@@ -1,0 +1,54 @@
+//! Addresses that one living machine announces on its link, by ARP and NDP.
+//!
+//! | Module | Does |
+//! |---|---|
+//! | `pool` | the addresses of LoadBalancer Services: the agent itself responds for them, and no interface has them |
+//! | `election` | which node holds which of them |
+//! | `virtual_ip` | an address that a program listens on: on the interface, with a lifetime that is renewed |
+//! | `links`, `packets`, `socket` | where an address belongs, what is sent, and how |
+
+mod election;
+mod links;
+mod packets;
+mod pool;
+mod socket;
+#[cfg(test)]
+mod tests;
+mod virtual_ip;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+pub(crate) use pool::{Pool, run};
+pub use virtual_ip::VirtualIp;
+
+use crate::error::NetworkError;
+
+/// Why an address cannot be announced.
+#[derive(Debug, thiserror::Error)]
+pub enum AnnounceError {
+    /// ARP and NDP reach only the own link.
+    #[error("no Ethernet interface of this machine is in the subnet of {0}")]
+    NoSubnet(IpAddr),
+    /// The address is not free.
+    #[error("{0} is this machine's own address on {1}")]
+    Assigned(IpAddr, String),
+    /// The network's or the broadcast address.
+    #[error("{0} is reserved in the subnet {1}")]
+    Reserved(IpAddr, ipnet::IpNet),
+    /// The kernel refused a packet socket or a packet.
+    #[error("cannot use a packet socket")]
+    Socket(#[from] std::io::Error),
+    /// The link is down, or the kernel refused the address.
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+}
+
+/// The time until the next gratuitous ARP or neighbour advertisement. The first ones may be lost, or overtaken by a response of the
+/// former holder; the later ones repair the caches of hosts that were cut off.
+fn announcement_interval(held_for: Duration) -> Duration {
+    match held_for < Duration::from_secs(5) {
+        true => Duration::from_millis(500),
+        false => Duration::from_secs(10),
+    }
+}

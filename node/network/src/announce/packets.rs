@@ -1,0 +1,209 @@
+//! The packets of ARP (RFC 826, 5227) and NDP (RFC 4861), and the advertisements of the election, without their Ethernet header. Pure.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+pub(super) type Mac = [u8; 6];
+
+pub(super) const ARP: u16 = 0x0806;
+pub(super) const IPV6: u16 = 0x86dd;
+/// IEEE 802's first EtherType for local use. Not being IP, it needs no port in a firewall and crosses no router.
+pub(super) const ELECTION: u16 = 0x88b5;
+
+pub(super) const ICMPV6: u8 = 58;
+pub(super) const NEIGHBOUR_SOLICITATION: u8 = 135;
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+const BROADCAST: Mac = [0xff; 6];
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+/// Ethernet, IPv4, the lengths of their addresses, and the first byte of the operation.
+const ARP_HEADER: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
+const ARP_REQUEST: u8 = 1;
+const ARP_REPLY: u8 = 2;
+/// With the version of the format.
+const MAGIC: &[u8] = b"xebec\x01";
+/// So many addresses fit into the smallest MTU of IPv6.
+const CLAIMS_PER_PACKET: usize = 70;
+
+/// A packet to send.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Packet {
+    pub(super) ether_type: u16,
+    pub(super) to: Mac,
+    pub(super) payload: Vec<u8>,
+}
+
+/// An ARP request or a neighbour solicitation.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) target: IpAddr,
+    sender: IpAddr,
+}
+
+impl Request {
+    pub(super) fn from_arp(bytes: &[u8]) -> Option<Request> {
+        let rest = bytes.strip_prefix(&ARP_HEADER)?;
+        let rest = rest.strip_prefix(&[ARP_REQUEST])?;
+        let at = |at: usize| Some(IpAddr::from(*rest.get(at..)?.first_chunk::<4>()?));
+        let (sender, target) = (at(6)?, at(16)?);
+        // A gratuitous one asks nothing.
+        (sender != target).then_some(Request { target, sender })
+    }
+
+    pub(super) fn from_ipv6(bytes: &[u8]) -> Option<Request> {
+        let at = |at: usize| Some(IpAddr::from(*bytes.get(at..)?.first_chunk::<16>()?));
+        let (sender, target) = (at(8)?, at(48)?);
+        // Only a packet from this link still has the hop limit 255.
+        let is_valid = bytes[6..8] == [ICMPV6, 255] && bytes[40..42] == [NEIGHBOUR_SOLICITATION, 0];
+        is_valid.then_some(Request { target, sender })
+    }
+
+    /// Tells the host at `to` that the target is at `own`.
+    pub(super) fn response(&self, own: Mac, to: Mac) -> Packet {
+        match (self.target, self.sender) {
+            (IpAddr::V4(target), IpAddr::V4(sender)) => arp(ARP_REPLY, (own, target), (to, sender)),
+            (IpAddr::V6(target), IpAddr::V6(sender)) if !sender.is_unspecified() => {
+                neighbour_advertisement((own, target), (to, sender))
+            }
+            // Duplicate address detection.
+            _ => announcement(self.target, own),
+        }
+    }
+}
+
+/// A gratuitous ARP request, or an unsolicited neighbour advertisement.
+pub(super) fn announcement(address: IpAddr, own: Mac) -> Packet {
+    match address {
+        IpAddr::V4(address) => Packet {
+            to: BROADCAST,
+            ..arp(ARP_REQUEST, (own, address), ([0; 6], address))
+        },
+        IpAddr::V6(address) => {
+            neighbour_advertisement((own, address), ([0x33, 0x33, 0, 0, 0, 1], ALL_NODES))
+        }
+    }
+}
+
+fn arp(operation: u8, from: (Mac, Ipv4Addr), to: (Mac, Ipv4Addr)) -> Packet {
+    let (sender, target) = (from.1.octets(), to.1.octets());
+    let parts: [&[u8]; 6] = [&ARP_HEADER, &[operation], &from.0, &sender, &to.0, &target];
+    Packet {
+        ether_type: ARP,
+        to: to.0,
+        payload: parts.concat(),
+    }
+}
+
+fn neighbour_advertisement(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Packet {
+    const SOLICITED: u8 = 0x40;
+    const OVERRIDE: u8 = 0x20;
+    const LENGTH: u8 = 32;
+    let flags = OVERRIDE | if to.1 == ALL_NODES { 0 } else { SOLICITED };
+    let (source, destination) = (from.1.octets(), to.1.octets());
+    let parts: [&[u8]; 7] = [
+        &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255],
+        &source,
+        &destination,
+        &[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0],
+        &source,
+        // The option "target link-layer address".
+        &[2, 1],
+        &from.0,
+    ];
+    let mut payload = parts.concat();
+    let words = payload[8..].as_chunks::<2>().0.iter();
+    let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    let sum = sum + u32::from(LENGTH) + u32::from(ICMPV6);
+    let sum = (sum & 0xffff) + (sum >> 16);
+    let checksum = !((sum + (sum >> 16)) as u16);
+    payload[42..44].copy_from_slice(&checksum.to_be_bytes());
+    Packet {
+        ether_type: IPV6,
+        to: to.0,
+        payload,
+    }
+}
+
+/// The multicast group to which solicitations for an address are sent.
+pub(super) fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
+    let prefix = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0);
+    Ipv6Addr::from_bits(prefix.to_bits() | address.to_bits() & 0xff_ffff)
+}
+
+/// What a node says about an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub(super) address: IpAddr,
+    /// False if it has just released it.
+    pub(super) holds: bool,
+}
+
+/// The magic, the node's id, a count, and for each claim a flag and 16 bytes of address.
+pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item = Packet> {
+    claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
+        let mut payload = [MAGIC, &node.to_be_bytes(), &[claims.len() as u8]].concat();
+        for claim in claims {
+            payload.push(claim.holds.into());
+            payload.extend(as_ipv6(claim.address).octets());
+        }
+        Packet {
+            ether_type: ELECTION,
+            to: BROADCAST,
+            payload,
+        }
+    })
+}
+
+pub(super) fn parse_advertisement(bytes: &[u8]) -> Option<(u64, Vec<Claim>)> {
+    let (node, rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let (count, rest) = rest.split_first()?;
+    let claims = rest.as_chunks::<17>().0.get(..usize::from(*count))?;
+    let claims = claims.iter().map(|[holds, address @ ..]| Claim {
+        address: Ipv6Addr::from(*address).to_canonical(),
+        holds: *holds != 0,
+    });
+    Some((u64::from_be_bytes(*node), claims.collect()))
+}
+
+pub(super) fn as_ipv6(address: IpAddr) -> Ipv6Addr {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn advertisements_are_read_as_written_also_with_padding_and_not_when_cut(
+            node: u64,
+            claims in prop::collection::vec(any::<(IpAddr, bool)>(), 1..200),
+        ) {
+            let claim = |(ip, holds): (IpAddr, bool)| Claim { address: ip.to_canonical(), holds };
+            let claims: Vec<Claim> = claims.into_iter().map(claim).collect();
+            let mut read = Vec::new();
+            for Packet { mut payload, .. } in advertisements(node, &claims) {
+                prop_assert!(payload.len() <= 1280);
+                prop_assert_eq!(parse_advertisement(&payload[..payload.len() - 1]), None);
+                payload.extend([0; 20]);
+                let (sender, some) = parse_advertisement(&payload).unwrap();
+                prop_assert_eq!(sender, node);
+                read.extend(some);
+            }
+            prop_assert_eq!(read, claims);
+        }
+    }
+
+    #[test]
+    fn announcements_and_their_parts_are_no_requests() {
+        for address in ["192.0.2.9", "2001:db8::9"] {
+            let payload = announcement(address.parse().unwrap(), [2; 6]).payload;
+            for part in (0..=payload.len()).map(|length| &payload[..length]) {
+                assert_eq!(Request::from_arp(part).or(Request::from_ipv6(part)), None);
+            }
+        }
+    }
+}

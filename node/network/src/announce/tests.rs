@@ -1,0 +1,228 @@
+//! Real packets between namespaces; the kernel of the client verifies them.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Pool, VirtualIp, run};
+use crate::local_node::LocalNode;
+use crate::services::{ServiceCache, ServiceInfo, SliceInfo};
+use crate::testbed::{Namespace, NoAgent, missing};
+
+const ADDRESSES: [&str; 2] = ["192.0.2.99", "2001:db8::99"];
+const NAMES: [&str; 2] = ["a", "b"];
+
+/// A client whose bridge has two nodes.
+fn lan() -> (Namespace, [Namespace; 2]) {
+    let (client, nodes) = (Namespace::new(), [Namespace::new(), Namespace::new()]);
+    let configure = |host: &Namespace, device: &str, last: usize| {
+        host.ip(&format!(
+            "link set {device} address 02:00:00:00:00:{last} up"
+        ));
+        host.ip(&format!("addr add 192.0.2.{last}/24 dev {device}"));
+        host.ip(&format!("addr add 2001:db8::{last}/64 dev {device} nodad"));
+    };
+    client.ip("link add lan type bridge");
+    configure(&client, "lan", 20);
+    for (number, node) in nodes.iter().enumerate() {
+        client.plug(NAMES[number], node);
+        client.ip(&format!("link set {} master lan", NAMES[number]));
+        configure(node, "eth0", 10 + number);
+    }
+    (client, nodes)
+}
+
+fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        assert!(start.elapsed() < Duration::from_secs(20), "{what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// The node that the client's neighbour cache has for the address.
+fn cached(client: &Namespace, address: &str) -> Option<usize> {
+    let entry = client.sh(&format!("ip neigh show {address}"));
+    (0..2).find(|node| entry.contains(&format!("02:00:00:00:00:1{node}")))
+}
+
+/// The node that responds when the client asks again.
+fn resolve(client: &Namespace, address: &'static str) -> usize {
+    eventually("a node responds", || {
+        client.sh(&format!("ip neigh del {address} dev lan || true"));
+        let any = if address.contains(':') {
+            "::"
+        } else {
+            "0.0.0.0"
+        };
+        client
+            .run(move || UdpSocket::bind((any, 0))?.send_to(b"", (address, 9)))
+            .unwrap();
+        cached(client, address)
+    })
+}
+
+/// Announces in a thread of the node until the result is dropped.
+fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropGuard {
+    let pool = Pool {
+        node_name: name.to_owned(),
+        interface: None,
+        services: services.clone(),
+        saved: None,
+        node: watch::channel(LocalNode::default()).1,
+        agent: Arc::new(NoAgent),
+    };
+    let stop = CancellationToken::new();
+    let running = stop.clone().run_until_cancelled_owned(run(pool));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    node.run(|| {
+        drop(std::thread::spawn(move || {
+            runtime.block_on(running).transpose().unwrap()
+        }))
+    });
+    stop.drop_guard()
+}
+
+fn put_service(services: &ServiceCache, policy: &str) {
+    let service = json!({
+        "metadata": {"namespace": "default", "name": "web"},
+        "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
+    });
+    let mut service = ServiceInfo::from_api(&serde_json::from_value(service).unwrap()).unwrap();
+    service.load_balancer_ips = ADDRESSES.map(|address| address.parse().unwrap()).into();
+    service.pool_address = true;
+    services.change(|state| drop(state.apply_service(service)));
+}
+
+fn put_endpoints(services: &ServiceCache, node: &str) {
+    for (family, address) in [("IPv4", "10.42.0.2"), ("IPv6", "fd42::2")] {
+        let labels = json!({"kubernetes.io/service-name": "web"});
+        let slice = json!({
+            "metadata": {"namespace": "default", "name": family, "labels": labels},
+            "addressType": family,
+            "endpoints": [{"addresses": [address], "nodeName": node, "conditions": {"ready": true}}],
+        });
+        let slice = SliceInfo::from_api(&serde_json::from_value(slice).unwrap()).unwrap();
+        services.change(|state| drop(state.apply_slice(slice)));
+    }
+}
+
+#[test]
+fn a_pool_address_moves_when_its_holder_is_cut_off_or_ends() {
+    if let Some(reason) = missing(&["ip"]) {
+        return skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let start = |node: usize| announce(&nodes[node], NAMES[node], &services);
+    let first = start(0);
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+    // The client sends nothing more: only announcements change its cache.
+    let moves_to = |node: usize| {
+        let is_there = || ADDRESSES.iter().all(|a| cached(&client, a) == Some(node));
+        eventually("the addresses move", || is_there().then_some(()));
+    };
+    let second = start(1);
+    client.ip("link set a down");
+    moves_to(1);
+    client.ip("link set a up");
+    drop(second);
+    moves_to(0);
+
+    let listener = nodes[0].run(|| TcpListener::bind("[::]:0")).unwrap();
+    let connect = |address: &str| {
+        let to = SocketAddr::new(
+            address.parse().unwrap(),
+            listener.local_addr().unwrap().port(),
+        );
+        client.run(move || TcpStream::connect_timeout(&to, Duration::from_secs(2)).is_ok())
+    };
+    assert!(connect("192.0.2.10") && connect("2001:db8::10"));
+    assert_eq!(
+        ADDRESSES.map(connect),
+        [false; 2],
+        "a port of the node is exposed"
+    );
+    drop(first);
+}
+
+#[test]
+fn with_the_policy_local_a_pool_address_follows_the_endpoint() {
+    if let Some(reason) = missing(&["ip"]) {
+        return skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    let _running = [0, 1].map(|node| announce(&nodes[node], NAMES[node], &services));
+    put_service(&services, "Local");
+    for node in [0, 1, 0] {
+        put_endpoints(&services, NAMES[node]);
+        let is_there = || ADDRESSES.iter().all(|a| resolve(&client, a) == node);
+        eventually("the addresses follow", || is_there().then_some(()));
+    }
+    services.change(|state| drop(state.delete_service(&("default".into(), "web".into()))));
+    let has_none = |node: &Namespace| node.sh("cat /proc/net/packet").lines().count() == 1;
+    eventually("the sockets are closed", || {
+        nodes.iter().all(has_none).then_some(())
+    });
+}
+
+#[test]
+fn a_virtual_ip_is_announced_is_no_source_and_expires() {
+    if let Some(reason) = missing(&["ip"]) {
+        return skip::because(reason);
+    }
+    let (client, nodes) = lan();
+    for (text, peer) in ADDRESSES.into_iter().zip(["192.0.2.20", "2001:db8::20"]) {
+        let address: IpAddr = text.parse().unwrap();
+        let hold = |node: usize, release: bool| {
+            nodes[node].block_on(move || async move {
+                let mut held = VirtualIp::open(address, None).unwrap();
+                held.hold().await.unwrap();
+                held.hold().await.unwrap();
+                if release {
+                    held.release().await;
+                }
+            });
+        };
+        let has = |node: usize| nodes[node].sh("ip address").contains(text);
+        eventually("the link is up", || {
+            nodes[0].run(move || VirtualIp::check(address, None)).ok()
+        });
+        hold(0, false);
+        assert!(!nodes[0].sh(&format!("ip route get {peer}")).contains(text));
+        eventually("the client gets to the holder", || {
+            hold(0, false);
+            let to = SocketAddr::new(address, 9);
+            let tried = client.run(move || TcpStream::connect_timeout(&to, Duration::from_secs(1)));
+            tried
+                .err()
+                .filter(|error| error.kind() == ErrorKind::ConnectionRefused)
+        });
+        eventually("it expires", || (!has(0)).then_some(()));
+        hold(1, true);
+        assert!(!has(1));
+        eventually("it is announced", || {
+            cached(&client, text).filter(|node| *node == 1)
+        });
+    }
+    for (address, why) in [
+        ("192.0.2.10", "own address on eth0"),
+        ("2001:db8::10", "own address on eth0"),
+        ("192.0.2.255", "reserved"),
+        ("198.51.100.9", "no Ethernet interface"),
+    ] {
+        let refused = nodes[0].run(move || VirtualIp::check(address.parse().unwrap(), None));
+        assert!(refused.unwrap_err().to_string().contains(why), "{address}");
+    }
+}

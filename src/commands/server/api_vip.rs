@@ -1,0 +1,166 @@
+//! `--api-vip`: the address of the API that the Raft leader holds while it has a quorum and serves.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use health::Check;
+use node::VirtualIp;
+use pki::Pki;
+use raft_store::Store;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::Identified;
+use crate::cli::ServerArgs;
+use crate::machine;
+use crate::masters::settings;
+
+const FIX: &str = "fix the cause on this master; until then it hands leadership, and with it the address, to another";
+
+/// What decides whether this master can hold an address.
+struct Master {
+    advertised: IpAddr,
+    bound: IpAddr,
+    interface: Option<String>,
+}
+
+impl Master {
+    fn new(args: &ServerArgs, advertised: IpAddr) -> Self {
+        Self {
+            advertised,
+            bound: args.bind_address,
+            interface: args.agent.network_interface.clone(),
+        }
+    }
+
+    fn check_flags(&self, vip: IpAddr) -> Result<()> {
+        let own = self.advertised;
+        ensure!(
+            vip != own,
+            "--api-vip: {vip} is this master's own address: choose an unused address of its subnet"
+        );
+        ensure!(
+            vip.is_ipv4() == own.is_ipv4(),
+            "--api-vip: {vip} is not of the address family of this master's address {own}"
+        );
+        ensure!(
+            self.bound.is_unspecified(),
+            "--api-vip: the API would not listen on {vip}: leave out --bind-address, and set --advertise-address"
+        );
+        ensure!(machine::is_root(), "--api-vip: holding {vip} needs root");
+        Ok(())
+    }
+
+    fn check_link(&self, vip: IpAddr) -> Result<()> {
+        let usable = VirtualIp::check(vip, self.interface.as_deref());
+        usable.context(
+            "--api-vip needs an unused address in a subnet of this master, or --network-interface",
+        )
+    }
+}
+
+/// Refuses a flag with an address at which this master could not serve. One that the cluster has already stops no start because of a
+/// link: that may come later.
+pub(super) fn check(args: &ServerArgs, advertised: IpAddr) -> Result<()> {
+    let Some(vip) = args.network.api_vip else {
+        return Ok(());
+    };
+    let master = Master::new(args, advertised);
+    master.check_flags(vip)?;
+    match settings::saved_api_vip(&args.data_dir) == Some(vip) {
+        true => Ok(()),
+        false => master.check_link(vip),
+    }
+}
+
+struct Holder {
+    master: Master,
+    store: Store,
+    pki: Pki,
+    check: Check,
+    stop: CancellationToken,
+}
+
+/// Call it once the API serves. The task follows the cluster's setting, and has released the address when it ends, after `stop`.
+pub(super) fn start(
+    args: &ServerArgs,
+    identified: &Identified,
+    settings: settings::Current,
+    store: Store,
+    pki: Pki,
+    stop: CancellationToken,
+) -> JoinHandle<()> {
+    let holder = Arc::new(Holder {
+        master: Master::new(args, identified.advertise_address),
+        store,
+        pki,
+        check: identified.health.check("api-vip", FIX),
+        stop: stop.clone(),
+    });
+    let task = identified
+        .health
+        .check("api-vip-task", api_server::TASK_FIX);
+    tokio::spawn(task.supervise(stop, move || holder.clone().run(settings.clone())))
+}
+
+impl Holder {
+    async fn run(self: Arc<Self>, mut settings: settings::Current) -> Result<()> {
+        let (mut leadership, mut has_handed_over) = (self.store.leadership(), false);
+        let (mut certified, mut address) = (None, None);
+        while !self.stop.is_cancelled() {
+            let vip = settings.borrow_and_update().api_vip;
+            let now = *leadership.borrow_and_update();
+            // A leader that has lost its quorum knows no leader.
+            let leads = now.is_leader && now.leader.is_some();
+            if vip != certified {
+                release(&mut address).await;
+                self.pki.set_api_vip(vip)?;
+                certified = vip;
+            }
+            let outcome = match vip {
+                Some(vip) => self.step(vip, leads, &mut address).await,
+                None => Ok(()),
+            };
+            if !leads || outcome.is_err() {
+                release(&mut address).await;
+            }
+            // Only once: if no master can hold it, leadership must not go round for ever.
+            has_handed_over &= outcome.is_err();
+            if leads && outcome.is_err() && !has_handed_over {
+                has_handed_over = true;
+                self.store.hand_over().await;
+            }
+            self.check
+                .record(&outcome.map_err(|error| format!("{error:#}")));
+            let pause = VirtualIp::RENEW_INTERVAL * if leads { 1 } else { 10 };
+            tokio::select! {
+                () = tokio::time::sleep(pause), if vip.is_some() => {}
+                Ok(()) = leadership.changed() => {}
+                Ok(()) = settings.changed() => {}
+                () = self.stop.cancelled() => {}
+            }
+        }
+        release(&mut address).await;
+        Ok(())
+    }
+
+    /// The leader takes or renews the address; the others only check that they could.
+    async fn step(&self, vip: IpAddr, leads: bool, address: &mut Option<VirtualIp>) -> Result<()> {
+        self.master.check_flags(vip)?;
+        if !leads {
+            return self.master.check_link(vip);
+        }
+        let address = match address {
+            Some(address) => address,
+            None => address.insert(VirtualIp::open(vip, self.master.interface.clone())?),
+        };
+        Ok(address.hold().await?)
+    }
+}
+
+async fn release(address: &mut Option<VirtualIp>) {
+    if let Some(mut address) = address.take() {
+        address.release().await;
+    }
+}
