@@ -1,124 +1,142 @@
-//! Routes to the pods of other nodes: via the node's own address where the nodes share a link, through a
-//! VXLAN tunnel where a router is in between.
+//! Routes to the pods of other nodes: via the node's own address, through a VXLAN tunnel, or through WireGuard.
 //!
-//! `plan` decides and is pure; `kernel` and `vxlan` read the kernel and change what differs. It must not know pods or Services.
+//! | Module | Does |
+//! |---|---|
+//! | `nodes` | reads what the network needs from Node objects |
+//! | `plan` | the paths that may lead to each node, and the routes for those chosen; pure |
+//! | `survey` | which path works, and with which MTU; pure |
+//! | `probe` | the packets that tell |
+//! | `kernel`, `vxlan`, `wireguard`, `device` | read the kernel and change what differs |
+//! | `publish` | this node's annotations, and the condition that names a broken path |
+//!
+//! It must not know pods or Services.
 
+mod device;
 mod kernel;
+mod nodes;
 mod plan;
+mod probe;
+mod publish;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod vxlan;
+mod wireguard;
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::path::PathBuf;
 
-use self::kernel::Findings;
-pub(crate) use self::kernel::remove_all;
-use self::plan::Source;
-pub(crate) use self::vxlan::DEVICE as TUNNEL;
-use futures::StreamExt;
 use health::Check;
-use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::Node;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
-use node_io::WatchBackoff;
-use serde::{Deserialize, Serialize};
+use ipnet::IpNet;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
+use self::kernel::Reconciler;
+pub(crate) use self::kernel::remove;
+pub(crate) use self::nodes::{Nodes, watch_nodes};
+pub(crate) use self::plan::pod_mtu;
+use self::plan::{Source, State};
+pub(crate) use self::probe::PORT as PROBE_PORT;
+pub(crate) use self::publish::{Published, publish};
 use crate::checkpoint::Checkpoint;
+use crate::config::{Backend, Config};
 use crate::error::NetworkError;
-use crate::kernel::netlink::connect;
 use crate::kernel::notifications::LinkWatch;
 use crate::report::{POLL_PERIOD, report};
 
-/// Where a node's pods are.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeNetwork {
-    #[serde(with = "crate::as_text::one")]
-    pod_cidr: Ipv4Net,
-    address: Ipv4Addr,
+/// The part of the configuration that routes depend on.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RoutesConfig {
+    pub(crate) node_name: String,
+    pub(crate) agent_dir: PathBuf,
+    pub(crate) cluster_cidrs: Vec<IpNet>,
+    pub(crate) backend: Backend,
+    pub(crate) interface: Option<String>,
 }
 
-/// The networks of nodes by name.
-pub(crate) type Nodes = BTreeMap<String, NodeNetwork>;
+impl From<&Config> for RoutesConfig {
+    fn from(config: &Config) -> RoutesConfig {
+        RoutesConfig {
+            node_name: config.node_name.clone(),
+            agent_dir: config.agent_dir.clone(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            backend: config.backend,
+            interface: config.interface.clone(),
+        }
+    }
+}
 
-/// Keeps a route to every other node's pods, for ever. Until `listed` has the nodes, those of the checkpoint count. `check` gets
-/// this node's own failures, `peers` a node that alone has no route.
+/// Where the outcome of each round goes.
+pub(crate) struct Outputs {
+    /// This node's own failures.
+    pub(crate) check: Check,
+    /// A node that alone has no route.
+    pub(crate) peers: Check,
+    /// What this node's object should say.
+    pub(crate) published: watch::Sender<Option<Published>>,
+}
+
+/// Keeps a route to every other node's pods, for ever. Until `listed` has the nodes, those of the checkpoint count.
 pub(crate) async fn run(
+    config: &RoutesConfig,
     mut listed: watch::Receiver<Option<Nodes>>,
     checkpoint: &Checkpoint,
-    own_name: &str,
-    check: &Check,
-    peers: &Check,
+    outputs: &Outputs,
 ) -> Result<(), NetworkError> {
-    let (handle, mut links) = (connect()?, LinkWatch::new()?);
+    let (mut reconciler, mut links) = (Reconciler::new(config)?, LinkWatch::new()?);
     let saved: Nodes = checkpoint.load().unwrap_or_default();
-    loop {
-        let (nodes, source) = match listed.borrow_and_update().clone() {
-            Some(nodes) => (nodes, Source::Api),
-            None => (saved.clone(), Source::Checkpoint),
-        };
-        let mut found = Findings::default();
-        let round = kernel::reconcile(&handle, &nodes, own_name, source, &mut found);
-        let done = report(check, round).await;
-        peers.record(&found.unreachable.map_or(Ok(()), Err));
-        links.neighbours_of = found.tunnel;
-        tokio::select! {
-            Ok(()) = listed.changed() => {}
-            () = links.changed() => {}
-            () = tokio::time::sleep(POLL_PERIOD), if !done => {}
-        }
-    }
-}
-
-/// Lists and watches the nodes, for ever.
-pub(crate) async fn watch_nodes(client: kube::Client, listed: &watch::Sender<Option<Nodes>>) {
-    let stream = watcher(kube::Api::<Node>::all(client), watcher::Config::default())
-        .backoff(WatchBackoff::default());
-    let mut stream = std::pin::pin!(stream);
-    let mut nodes = Nodes::new();
-    while let Some(event) = stream.next().await {
-        let is_whole = matches!(
-            event,
-            Ok(Event::InitDone | Event::Apply(_) | Event::Delete(_))
-        );
-        match event {
-            Ok(Event::Init) => nodes.clear(),
-            Ok(Event::InitApply(node) | Event::Apply(node)) => upsert(&mut nodes, &node),
-            Ok(Event::InitDone) => {}
-            Ok(Event::Delete(node)) => {
-                nodes.remove(node.metadata.name.as_deref().unwrap_or_default());
+    // A restart must not put a node back on a path that was found broken.
+    let saved_paths = Checkpoint::new(&config.agent_dir, "paths.json");
+    let (findings, mut found) =
+        watch::channel::<plan::Findings>(saved_paths.load().unwrap_or_default());
+    let (targets, probed) = watch::channel(probe::Targets::default());
+    let rounds = async {
+        loop {
+            let (nodes, source) = match listed.borrow_and_update().clone() {
+                Some(nodes) => (nodes, Source::Api),
+                None => (saved.clone(), Source::Checkpoint),
+            };
+            let paths: plan::Findings = found.borrow_and_update().clone();
+            let done = report(&outputs.check, reconciler.round(&nodes, source, &paths)).await;
+            let plan = &mut reconciler.plan;
+            outputs
+                .peers
+                .record(&plan.unreachable.take().map_or(Ok(()), Err));
+            let mut published = reconciler.published.clone();
+            published.broken = publish::broken_paths(&plan.peers, &paths);
+            let is_known = |peer: &plan::Peer| {
+                let state = paths.get(&peer.name).map(|finding| finding.state);
+                matches!(state, Some(State::Working | State::Broken))
+            };
+            let mut awaited = plan
+                .peers
+                .iter()
+                .filter(|peer| peer.is_probed && peer.is_ready);
+            published.is_settled = awaited.all(is_known);
+            set(
+                &outputs.published,
+                (source == Source::Api).then_some(published),
+            );
+            set(&targets, reconciler.targets());
+            links.neighbours_of.clone_from(&reconciler.tunnels);
+            tokio::select! {
+                Ok(()) = listed.changed() => {}
+                Ok(()) = found.changed() => {}
+                () = links.changed() => {}
+                () = reconciler.guard.changed(), if done => {}
+                () = sleep(POLL_PERIOD), if !done => {}
+                () = sleep(wireguard::ENDPOINT_TIMEOUT), if reconciler.awaits_handshake => {}
             }
-            Err(error) => tracing::warn!(%error, "failed to watch Nodes; retrying"),
         }
-        if is_whole && listed.borrow().as_ref() != Some(&nodes) {
-            listed.send_replace(Some(nodes.clone()));
-        }
+    };
+    tokio::select! {
+        never = rounds => never,
+        failed = probe::run(probed, &findings, &saved_paths) => failed,
     }
 }
 
-/// Remembers a node, or forgets it while it has no network.
-fn upsert(nodes: &mut Nodes, node: &Node) {
-    let Some(name) = node.metadata.name.clone() else {
-        return;
-    };
-    match network_of(node) {
-        Some(network) => nodes.insert(name, network),
-        None => nodes.remove(&name),
-    };
-}
-
-fn network_of(node: &Node) -> Option<NodeNetwork> {
-    let spec = node.spec.as_ref()?;
-    let cidrs = spec.pod_cidrs.iter().flatten().chain(spec.pod_cidr.iter());
-    let pod_cidr = cidrs
-        .filter_map(|cidr| cidr.parse::<Ipv4Net>().ok())
-        .next()?;
-    let addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
-    let internal = addresses.filter(|address| address.type_ == "InternalIP");
-    let address = internal
-        .filter_map(|address| address.address.parse().ok())
-        .next()?;
-    Some(NodeNetwork { pod_cidr, address })
+/// Wakes the receivers only if the value is another one.
+fn set<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    if *sender.borrow() != value {
+        sender.send_replace(value);
+    }
 }

@@ -2,17 +2,17 @@
 //!
 //! It must not know which of them are wanted.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{
     InfoBridgePort, InfoPortData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
 };
 use rtnetlink::{Error, Handle, RouteMessageBuilder};
 
@@ -32,21 +32,23 @@ pub(crate) struct Link {
     pub(crate) hairpin: bool,
 }
 
-/// An IPv4 address, with the prefix length of its subnet.
+/// An address that is not link-local, with the prefix length of its subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) device: u32,
-    pub(crate) address: Ipv4Net,
+    pub(crate) address: IpNet,
 }
 
-/// An IPv4 route.
+/// A route of either family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Route {
-    pub(crate) to: Ipv4Net,
-    pub(crate) via: Option<Ipv4Addr>,
+    pub(crate) to: IpNet,
+    pub(crate) via: Option<IpAddr>,
     pub(crate) device: Option<u32>,
     pub(crate) protocol: RouteProtocol,
     pub(crate) metric: u32,
+    /// Where it is not that of the device.
+    pub(crate) mtu: Option<u32>,
 }
 
 /// The network of this namespace at one moment.
@@ -62,7 +64,7 @@ impl Observed {
     pub(crate) async fn read(handle: &Handle) -> Result<Observed, NetworkError> {
         let links = handle.link().get().execute().map_ok(Link::from);
         let links = links.try_collect().await;
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        let all = RouteMessageBuilder::<IpAddr>::new().build();
         let routes = handle.route().get(all).execute();
         let routes = routes.try_filter_map(|message| {
             let is_main = message.header.table == RouteHeader::RT_TABLE_MAIN;
@@ -84,10 +86,14 @@ impl Observed {
         self.links.iter().find(|link| link.index == index)
     }
 
-    /// The device of the default route.
+    /// The device of the default route, that of IPv4 first.
     pub(crate) fn uplink(&self) -> Option<&Link> {
         let defaults = self.routes.iter().filter(|r| r.to.prefix_len() == 0);
-        self.link(defaults.min_by_key(|route| route.metric)?.device?)
+        self.link(
+            defaults
+                .min_by_key(|r| (r.to.addr().is_ipv6(), r.metric))?
+                .device?,
+        )
     }
 }
 
@@ -120,22 +126,24 @@ impl From<LinkMessage> for Link {
 impl Address {
     pub(crate) async fn add(self, handle: &Handle) -> Result<(), Error> {
         let (ip, length) = (self.address.addr(), self.address.prefix_len());
-        let request = handle.address().add(self.device, ip.into(), length);
+        let mut request = handle.address().add(self.device, ip, length);
+        if ip.is_ipv6() {
+            // Usable at once: the cluster has given it to this node alone.
+            request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+        }
         request.replace().execute().await
     }
 
     pub(crate) async fn remove(self, handle: &Handle) -> Result<(), Error> {
         let (ip, length) = (self.address.addr(), self.address.prefix_len());
-        let mut request = handle.address().add(self.device, ip.into(), length);
+        let mut request = handle.address().add(self.device, ip, length);
         let message = request.message_mut().clone();
         handle.address().del(message).execute().await
     }
 }
 
 pub(crate) async fn addresses(handle: &Handle) -> Result<Vec<Address>, NetworkError> {
-    let mut request = handle.address().get();
-    request.message_mut().header.family = AddressFamily::Inet;
-    let all = request.execute();
+    let all = handle.address().get().execute();
     let all = all.try_filter_map(|message| std::future::ready(Ok(address(&message))));
     all.try_collect().await.map_err(step("list the addresses"))
 }
@@ -143,38 +151,60 @@ pub(crate) async fn addresses(handle: &Handle) -> Result<Vec<Address>, NetworkEr
 fn address(message: &AddressMessage) -> Option<Address> {
     let mut attributes = message.attributes.iter();
     let ip = attributes.find_map(|attribute| match attribute {
-        AddressAttribute::Local(IpAddr::V4(ip)) => Some(*ip),
+        AddressAttribute::Local(ip) => Some(*ip),
+        AddressAttribute::Address(IpAddr::V6(ip)) if !ip.is_unicast_link_local() => {
+            Some((*ip).into())
+        }
         _ => None,
     })?;
     Some(Address {
         device: message.header.index,
-        address: Ipv4Net::new(ip, message.header.prefix_len).ok()?,
+        address: IpNet::new(ip, message.header.prefix_len).ok()?,
     })
 }
 
 fn route(message: &RouteMessage) -> Option<Route> {
-    let (mut to, mut via, mut device, mut metric) = (Ipv4Addr::UNSPECIFIED, None, None, 0);
+    let mut to: IpAddr = match message.header.address_family {
+        AddressFamily::Inet => Ipv4Addr::UNSPECIFIED.into(),
+        AddressFamily::Inet6 => Ipv6Addr::UNSPECIFIED.into(),
+        _ => return None,
+    };
+    let ip = |address: &RouteAddress| match address {
+        RouteAddress::Inet(ip) => Some(IpAddr::V4(*ip)),
+        RouteAddress::Inet6(ip) => Some(IpAddr::V6(*ip)),
+        _ => None,
+    };
+    let (mut via, mut device, mut metric, mut mtu) = (None, None, 0, None);
     for attribute in &message.attributes {
         match attribute {
-            RouteAttribute::Destination(RouteAddress::Inet(address)) => to = *address,
-            RouteAttribute::Gateway(RouteAddress::Inet(address)) => via = Some(*address),
+            RouteAttribute::Destination(address) => to = ip(address)?,
+            RouteAttribute::Gateway(address) => via = ip(address),
+            RouteAttribute::Metrics(all) => {
+                mtu = all.iter().find_map(|metric| match metric {
+                    RouteMetric::Mtu(mtu) => Some(*mtu),
+                    _ => None,
+                });
+            }
             RouteAttribute::Oif(index) => device = Some(*index),
             RouteAttribute::Priority(priority) => metric = *priority,
             _ => {}
         }
     }
     Some(Route {
-        to: Ipv4Net::new(to, message.header.destination_prefix_length).ok()?,
+        to: IpNet::new(to, message.header.destination_prefix_length).ok()?,
         via,
         device,
         protocol: message.header.protocol,
         metric,
+        mtu,
     })
 }
 
 /// The route that the kernel would take to an address, as `ip route get`.
-pub(crate) async fn route_to(handle: &Handle, address: Ipv4Addr) -> Option<Route> {
-    let query = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32);
+pub(crate) async fn route_to(handle: &Handle, address: IpAddr) -> Option<Route> {
+    let query = RouteMessageBuilder::<IpAddr>::new();
+    let length = IpNet::from(address).prefix_len();
+    let query = query.destination_prefix(address, length).ok()?;
     let found = handle.route().get(query.build()).execute().try_next().await;
     route(&found.ok()??)
 }

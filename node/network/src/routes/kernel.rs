@@ -1,100 +1,318 @@
-//! Routes to other nodes' pods in the kernel's table, over netlink: read each time, and changed where they differ.
+//! One round of work on the kernel: tunnel devices, their peers, and the routes. All is read each time, and changed where it differs.
 //!
 //! It must not know Node objects.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use rtnetlink::packet_route::route::RouteMessage;
+use ipnet::IpNet;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
 use rtnetlink::{Handle, RouteMessageBuilder};
 
-use super::plan::{PROTOCOL, Plan, Source, Underlay, others};
-use super::{Nodes, vxlan};
+use super::nodes::{NodeNetwork, one_per_family};
+use super::plan::{Findings, PROTOCOL, Path, Plan, Source, Underlay, others, usable_mtu};
+use super::probe::{self, Targets};
+use super::wireguard::{self, WireGuard};
+use super::{Nodes, Published, RoutesConfig, vxlan};
+use crate::config::Backend;
 use crate::error::NetworkError;
-use crate::kernel::netlink::{Observed, Route, route_to, step};
+use crate::family::IpFamily;
+use crate::kernel::netlink::{Observed, Route, connect, route_to, step};
+use crate::kernel::nft;
+use crate::kernel::table_watch::TableWatch;
 
-/// What a round finds, whether it fails or not.
-#[derive(Debug, Default)]
-pub(super) struct Findings {
-    /// The index of that device, if there is one.
-    pub(super) tunnel: Option<u32>,
-    /// A node that cannot be reached, by no fault of this one.
-    pub(super) unreachable: Option<NetworkError>,
+const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
+
+/// Has what the last round found, whether it failed or not.
+pub(super) struct Reconciler<'a> {
+    config: &'a RoutesConfig,
+    handle: Handle,
+    pub(super) guard: TableWatch,
+    guard_due: bool,
+    wireguard: Option<WireGuard>,
+    /// This node's podCIDRs.
+    own: Vec<IpNet>,
+    pub(super) plan: Plan,
+    pub(super) published: Published,
+    /// The indexes of the VXLAN devices.
+    pub(super) tunnels: Vec<u32>,
+    pub(super) awaits_handshake: bool,
 }
 
-/// One round. A node that cannot be reached does not hold up the others.
-pub(super) async fn reconcile(
+impl Reconciler<'_> {
+    pub(super) fn new(config: &RoutesConfig) -> Result<Reconciler<'_>, NetworkError> {
+        Ok(Reconciler {
+            config,
+            handle: connect()?,
+            guard: TableWatch::new(&[vxlan::TABLE])?,
+            guard_due: true,
+            wireguard: None,
+            own: Vec::new(),
+            plan: Plan::default(),
+            published: Published::default(),
+            tunnels: Vec::new(),
+            awaits_handshake: false,
+        })
+    }
+
+    /// A step that fails, or a node that cannot be reached, does not hold up the others.
+    pub(super) async fn round(
+        &mut self,
+        nodes: &Nodes,
+        source: Source,
+        findings: &Findings,
+    ) -> Result<(), NetworkError> {
+        let guard = self.guard().await;
+        let mut underlay = Underlay::new();
+        let addresses: Vec<_> = others(nodes, self.config)
+            .flat_map(|(.., all)| all)
+            .collect();
+        for address in addresses {
+            underlay.extend(
+                route_to(&self.handle, address)
+                    .await
+                    .map(|route| (address, route)),
+            );
+        }
+        let mut observed = Observed::read(&self.handle).await?;
+        let own = nodes.get(&self.config.node_name);
+        self.own = own.map(NodeNetwork::pod_cidrs).unwrap_or_default();
+        self.plan = Plan::new(self.config, nodes, &underlay, &observed);
+        let mut outcome = self.plan.problem.take().map_or(Ok(()), Err);
+        outcome = self.annotate(&observed).and(outcome);
+        for family in FAMILIES {
+            outcome = outcome.and(self.vxlan(family, &mut observed, source, findings).await);
+        }
+        let tunnels = FAMILIES
+            .iter()
+            .filter_map(|family| observed.named(vxlan::device(*family)));
+        self.tunnels = tunnels.map(|link| link.index).collect();
+        outcome = outcome.and(self.wireguard(&mut observed, source, findings).await);
+        let (stale, missing) = self.plan.changes(findings, &observed, source);
+        for route in stale {
+            remove_route(&self.handle, route).await;
+        }
+        for route in missing {
+            outcome = outcome.and(add_route(&self.handle, route).await);
+        }
+        outcome.and(guard)
+    }
+
+    pub(super) fn targets(&self) -> Targets {
+        if !self.published.annotations.answers_probes {
+            return Targets::default();
+        }
+        let peers = self.plan.peers.iter().filter(|peer| peer.is_probed);
+        Targets {
+            own: self.own.clone(),
+            peers: peers.cloned().collect(),
+        }
+    }
+
+    fn may_use_vxlan(&self) -> bool {
+        matches!(self.config.backend, Backend::Auto | Backend::Vxlan)
+    }
+
+    fn annotate(&mut self, observed: &Observed) -> Result<(), NetworkError> {
+        let annotations = &mut self.published.annotations;
+        if self.config.backend == Backend::None {
+            return Ok(());
+        }
+        annotations.backend = Some(format!("{:?}", self.config.backend).to_lowercase());
+        let is_local = |ip: IpAddr| {
+            observed
+                .addresses
+                .iter()
+                .any(|found| found.address.addr() == ip)
+        };
+        annotations.answers_probes =
+            !self.own.is_empty() && self.own.iter().all(|cidr| is_local(probe::address(*cidr)));
+        let Some(name) = &self.config.interface else {
+            return Ok(());
+        };
+        let device = observed.named(name).map(|link| link.index);
+        let mut found: Vec<_> = observed
+            .addresses
+            .iter()
+            .filter(|a| Some(a.device) == device)
+            .map(|a| a.address)
+            .collect();
+        // An address stays while the device has it; one without a subnet is likely a virtual one, which moves.
+        found.sort_by_key(|a| {
+            (
+                !annotations.addresses.contains(&a.addr()),
+                a.prefix_len() == a.max_prefix_len(),
+            )
+        });
+        if found.is_empty() {
+            return Err(NetworkError::NoInterface(name.clone()));
+        }
+        annotations.addresses = one_per_family(found.iter().map(IpNet::addr), |ip| *ip);
+        Ok(())
+    }
+
+    async fn guard(&mut self) -> Result<(), NetworkError> {
+        self.guard_due |= self.guard.take() > 0;
+        if !self.guard_due {
+            return Ok(());
+        }
+        if self.may_use_vxlan() {
+            nft::apply(vxlan::TABLE, &vxlan::guard(&self.config.cluster_cidrs)).await?;
+        } else {
+            remove_guard().await?;
+        }
+        self.guard_due = self.guard.take() > 1;
+        Ok(())
+    }
+
+    /// A device that is no longer needed stays: another node may still send to it.
+    async fn vxlan(
+        &self,
+        family: IpFamily,
+        observed: &mut Observed,
+        source: Source,
+        findings: &Findings,
+    ) -> Result<(), NetworkError> {
+        let name = vxlan::device(family);
+        if !self.may_use_vxlan() {
+            return remove_device(&self.handle, observed, name).await;
+        }
+        let mtu = self.plan.devices(findings).get(name).copied();
+        let mtu = mtu.or(observed.named(name).map(|link| link.mtu));
+        let Some(mtu) = mtu.filter(|_| !self.own.is_empty()) else {
+            return Ok(());
+        };
+        let device = vxlan::desired(family, &self.own, mtu)
+            .ensure(&self.handle, observed)
+            .await?;
+        let peers = self
+            .plan
+            .peers
+            .iter()
+            .filter_map(|peer| match peer.chosen(findings)?.path {
+                Path::Vxlan(ip) if IpFamily::of(ip) == family => Some((peer, ip)),
+                _ => None,
+            });
+        let peers: Vec<_> = peers.collect();
+        let set = vxlan::set_peers(&self.handle, device, &peers, source == Source::Api).await;
+        set.map_err(step(format!("set the peers of {name}")))
+    }
+
+    async fn wireguard(
+        &mut self,
+        observed: &mut Observed,
+        source: Source,
+        findings: &Findings,
+    ) -> Result<(), NetworkError> {
+        if self.config.backend != Backend::WireGuard {
+            return remove_device(&self.handle, observed, wireguard::DEVICE).await;
+        }
+        // Also on a node alone, which so shows a missing module before another joins.
+        let mtu = self.plan.devices(findings).get(wireguard::DEVICE).copied();
+        let mtu = usable_mtu(mtu.unwrap_or(1500 - wireguard::OVERHEAD), &self.own);
+        wireguard::desired(&self.own, mtu)
+            .ensure(&self.handle, observed)
+            .await?;
+        let own = match &mut self.wireguard {
+            Some(own) => own,
+            none => none.insert(WireGuard::open(&self.config.agent_dir).await?),
+        };
+        self.published.annotations.public_key = Some(own.public_key.clone());
+        self.awaits_handshake = own
+            .set_peers(&self.plan.peers, source == Source::Api)
+            .await?;
+        Ok(())
+    }
+}
+
+/// Removes the routes to all other nodes, the tunnel devices and their rules.
+pub(crate) async fn remove(handle: &Handle) -> Result<(), NetworkError> {
+    let observed = Observed::read(handle).await?;
+    for route in observed
+        .routes
+        .iter()
+        .filter(|route| route.protocol == PROTOCOL)
+    {
+        remove_route(handle, *route).await;
+    }
+    for name in FAMILIES
+        .map(vxlan::device)
+        .into_iter()
+        .chain([wireguard::DEVICE])
+    {
+        remove_device(handle, &observed, name).await?;
+    }
+    remove_guard().await
+}
+
+async fn remove_guard() -> Result<(), NetworkError> {
+    match nft::apply(vxlan::TABLE, &vxlan::guard(&[])).await {
+        Err(NetworkError::NotInstalled { .. }) => Ok(()),
+        removed => removed,
+    }
+}
+
+async fn remove_device(
     handle: &Handle,
-    nodes: &Nodes,
-    own_name: &str,
-    source: Source,
-    found: &mut Findings,
+    observed: &Observed,
+    name: &str,
 ) -> Result<(), NetworkError> {
-    let mut underlay = Underlay::new();
-    let addresses: Vec<_> = others(nodes, own_name).map(|(_, n)| n.address).collect();
-    for address in addresses {
-        underlay.extend(
-            route_to(handle, address)
-                .await
-                .map(|route| (address, route)),
-        );
-    }
-    let mut observed = Observed::read(handle).await?;
-    let mut plan = Plan::new(nodes, own_name, &underlay, &observed);
-    found.unreachable = plan.unreachable.take();
-    let mut outcome = plan.problem.take().map_or(Ok(()), Err);
-    if let (Some(own), Some(mtu)) = (nodes.get(own_name), plan.link_mtu) {
-        let made = vxlan::ensure(handle, &mut observed, own.pod_cidr, mtu).await;
-        outcome = outcome.and(made.map(drop));
-    }
-    found.tunnel = observed.named(vxlan::DEVICE).map(|link| link.index);
-    if let Some(device) = found.tunnel {
-        let set = vxlan::set_peers(handle, device, &plan.peers, source == Source::Api).await;
-        outcome = outcome.and(set.map_err(step(format!("set the peers of {}", vxlan::DEVICE))));
-    }
-    let (stale, missing) = plan.changes(&observed, found.tunnel, source);
-    for route in stale {
-        remove(handle, route).await;
-    }
-    for route in missing {
-        let (to, via) = (route.to, route.via.unwrap_or(Ipv4Addr::UNSPECIFIED));
-        let request = handle.route().add(message(route)).replace();
-        match request.execute().await {
-            Ok(()) => tracing::info!(%to, %via, "added the route to a node's pods"),
-            Err(error) => outcome = outcome.and(Err(step(format!("route {to} via {via}"))(error))),
-        }
-    }
-    outcome
+    let Some(device) = observed.named(name) else {
+        return Ok(());
+    };
+    let removed = handle.link().del(device.index).execute().await;
+    removed.map_err(step(format!("remove {name}")))
 }
 
-/// Removes the routes to all other nodes.
-pub(crate) async fn remove_all(handle: &Handle, observed: &Observed) {
-    for route in &observed.routes {
-        if route.protocol == PROTOCOL {
-            remove(handle, *route).await;
-        }
-    }
+async fn add_route(handle: &Handle, route: Route) -> Result<(), NetworkError> {
+    let Route { to, via, mtu, .. } = route;
+    let added = async {
+        handle
+            .route()
+            .add(message(route)?)
+            .replace()
+            .execute()
+            .await
+    };
+    let by = via.map_or(wireguard::DEVICE.to_owned(), |via| via.to_string());
+    added.await.map_err(step(format!("route {to} via {by}")))?;
+    tracing::info!(%to, via = by, mtu, "added the route to a node's pods");
+    Ok(())
 }
 
-async fn remove(handle: &Handle, route: Route) {
-    let to = route.to;
-    match handle.route().del(message(route)).execute().await {
+async fn remove_route(handle: &Handle, route: Route) {
+    let (to, route) = (route.to, Route { mtu: None, ..route });
+    match async { handle.route().del(message(route)?).execute().await }.await {
         Ok(()) => tracing::info!(%to, "removed the route to a node's pods"),
         Err(error) => tracing::debug!(%to, %error, "route to a node's pods was already removed"),
     }
 }
 
-fn message(route: Route) -> RouteMessage {
-    let mut message = RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(route.to.network(), route.to.prefix_len())
-        .protocol(PROTOCOL);
+fn message(route: Route) -> Result<RouteMessage, rtnetlink::Error> {
+    let invalid = |_| rtnetlink::Error::RequestFailed;
+    let message = RouteMessageBuilder::<IpAddr>::new()
+        .destination_prefix(route.to.network(), route.to.prefix_len());
+    let mut message = message.map_err(invalid)?.protocol(PROTOCOL);
     if let Some(via) = route.via {
-        message = message.gateway(via);
+        message = message.gateway(via).map_err(invalid)?;
     }
     if let Some(device) = route.device {
         message = message.output_interface(device);
     }
-    if route.via == Some(vxlan::endpoint(route.to)) {
+    if route.via == Some(route.to.network()) {
         message = message.onlink();
     }
-    message.build()
+    let mut message = message.build();
+    if let Some(mtu) = route.mtu {
+        let mut metrics = vec![RouteMetric::Mtu(mtu)];
+        // Older kernels forward IPv6 by a route's MTU only if it is locked (the bit of `RTAX_MTU`).
+        metrics.extend(
+            route
+                .to
+                .addr()
+                .is_ipv6()
+                .then_some(RouteMetric::Lock(1 << 2)),
+        );
+        message.attributes.push(RouteAttribute::Metrics(metrics));
+    }
+    Ok(message)
 }

@@ -1,20 +1,25 @@
-//! Which routes this node needs, how they differ from the kernel's, and why a node cannot be reached.
+//! Which paths may lead to each node, which routes this node needs for those chosen, and why a node cannot be reached.
 //!
 //! Pure. It must not know netlink's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use rtnetlink::packet_route::route::RouteProtocol;
+use serde::{Deserialize, Serialize};
 
-use super::vxlan::endpoint;
-use super::{NodeNetwork, Nodes};
+use super::nodes::NodeNetwork;
+use super::{Nodes, RoutesConfig, vxlan, wireguard};
+use crate::config::{Backend, Config};
 use crate::error::NetworkError;
-use crate::kernel::netlink::{Observed, Route};
+use crate::family::IpFamily;
+use crate::kernel::netlink::{Link, Observed, Route};
 
 /// Marks routes as ours in the kernel's table; no routing daemon has this number.
 pub(super) const PROTOCOL: RouteProtocol = RouteProtocol::Other(88);
+/// IPv6 allows no less, and a device with less loses its IPv6 routes.
+pub(super) const MIN_IPV6_MTU: u32 = 1280;
 
 /// Where the list of nodes is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,117 +29,395 @@ pub(super) enum Source {
     Checkpoint,
 }
 
-/// The kernel's route to the address of each node that it has one to.
-pub(super) type Underlay = BTreeMap<Ipv4Addr, Route>;
+/// The kernel's route to each address of other nodes that it has one to.
+pub(super) type Underlay = BTreeMap<IpAddr, Route>;
+
+/// A way to the pods of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Path {
+    /// Via the node itself, which is on a link of this one.
+    Direct,
+    /// To this address of the node.
+    Vxlan(IpAddr),
+    WireGuard,
+}
+
+impl Path {
+    /// The bytes that it puts around a packet.
+    pub(super) fn overhead(self) -> u32 {
+        match self {
+            Path::Direct => 0,
+            Path::Vxlan(address) => vxlan::overhead(IpFamily::of(address)),
+            Path::WireGuard => wireguard::OVERHEAD,
+        }
+    }
+
+    pub(super) fn device(self) -> Option<&'static str> {
+        match self {
+            Path::Direct => None,
+            Path::Vxlan(address) => Some(vxlan::device(IpFamily::of(address))),
+            Path::WireGuard => Some(wireguard::DEVICE),
+        }
+    }
+}
+
+/// A path, and the largest packet of a pod that is known or expected to fit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub(super) path: Path,
+    pub(super) mtu: u32,
+}
+
+/// Whether a node answers probes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum State {
+    #[default]
+    Unknown,
+    Working,
+    /// On no path, for less time than a restart may take.
+    Silent,
+    Broken,
+}
+
+/// What probes have shown about a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Finding {
+    /// The last that worked.
+    pub(super) path: Option<Path>,
+    /// Where that path carries less than the link.
+    pub(super) mtu: Option<u32>,
+    #[serde(skip)]
+    pub(super) state: State,
+}
+
+pub(super) type Findings = BTreeMap<String, Finding>;
+
+/// Another node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Peer {
+    pub(super) name: String,
+    /// Those of the families that this node has too.
+    pub(super) pod_cidrs: Vec<IpNet>,
+    /// That of its VXLAN devices.
+    pub(super) mac: [u8; 6],
+    /// Its addresses on links of this node, each with the device.
+    pub(super) next_hops: Vec<(IpAddr, Option<u32>)>,
+    /// The best first.
+    pub(super) candidates: Vec<Candidate>,
+    /// Its addresses that a route leads to, the likeliest first.
+    pub(super) endpoints: Vec<IpAddr>,
+    pub(super) public_key: Option<String>,
+    pub(super) is_probed: bool,
+    pub(super) is_ready: bool,
+}
+
+impl Peer {
+    pub(super) fn next_hop(&self, pods: IpNet) -> Option<(IpAddr, Option<u32>)> {
+        let mut all = self.next_hops.iter().copied();
+        all.find(|(ip, _)| ip.is_ipv4() == pods.addr().is_ipv4())
+    }
+
+    /// The path that last worked, or else the best.
+    pub(super) fn chosen(&self, findings: &Findings) -> Option<Candidate> {
+        let found = findings.get(&self.name).and_then(|finding| finding.path);
+        let mut all = self.candidates.iter().copied();
+        all.find(|c| Some(c.path) == found)
+            .or(self.candidates.first().copied())
+    }
+}
 
 /// How the pods of other nodes are reached.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Via the node itself, which is on a link of this one.
-    direct: Vec<Route>,
-    /// The nodes behind a router, which knows nothing of pods, by the networks of their pods.
-    pub(super) peers: BTreeMap<Ipv4Net, Ipv4Addr>,
-    /// The least MTU of the devices that lead to those.
-    pub(super) link_mtu: Option<u32>,
+    pub(super) peers: Vec<Peer>,
     /// What on this node keeps it from others.
     pub(super) problem: Option<NetworkError>,
-    /// A node that no route leads to, though this node's own device has routes.
+    /// A node that cannot be reached, by no fault of this one.
     pub(super) unreachable: Option<NetworkError>,
 }
 
-/// The other nodes.
+/// The MTU for new pods: that of the link to other nodes, less a tunnel that every packet takes. Where only some paths are smaller,
+/// the node tells the pod, as any router would.
+pub(crate) fn pod_mtu(config: &Config, observed: &Observed) -> Option<u32> {
+    let named = config
+        .interface
+        .as_ref()
+        .and_then(|name| observed.named(name));
+    // An address on the loopback device says nothing about the way out.
+    let own = link_with(&config.node_ips, observed).filter(|link| link.name != "lo");
+    let link = named.or(own).or(observed.uplink())?;
+    let overhead = match config.backend {
+        Backend::Vxlan if config.node_ips.iter().any(IpAddr::is_ipv4) => {
+            vxlan::overhead(IpFamily::V4)
+        }
+        Backend::Vxlan => vxlan::overhead(IpFamily::V6),
+        Backend::WireGuard => wireguard::OVERHEAD,
+        Backend::Auto | Backend::Routes | Backend::None => 0,
+    };
+    Some(usable_mtu(
+        link.mtu.saturating_sub(overhead),
+        &config.cluster_cidrs,
+    ))
+}
+
+/// Where a path carries less than IPv6 demands, the tunnel's packets are fragmented.
+pub(super) fn usable_mtu(mtu: u32, pod_cidrs: &[IpNet]) -> u32 {
+    match IpFamily::V6.cidr(pod_cidrs) {
+        Some(_) => mtu.max(MIN_IPV6_MTU),
+        None => mtu,
+    }
+}
+
+fn link_with<'a>(addresses: &[IpAddr], observed: &'a Observed) -> Option<&'a Link> {
+    let mut all = observed.addresses.iter();
+    observed.link(
+        all.find(|found| addresses.contains(&found.address.addr()))?
+            .device,
+    )
+}
+
+/// The other nodes, each with its addresses. Behind NAT two nodes may have one InternalIP, which then leads nowhere.
 pub(super) fn others<'a>(
     nodes: &'a Nodes,
-    own_name: &'a str,
-) -> impl Iterator<Item = (&'a String, &'a NodeNetwork)> {
-    let own = nodes.get(own_name).map(|own| own.address);
-    // Two agents on one machine share an address: the kernel would refuse the route.
-    let all = nodes.iter();
-    all.filter(move |(name, node)| *name != own_name && own != Some(node.address))
+    config: &'a RoutesConfig,
+) -> impl Iterator<Item = (&'a String, &'a NodeNetwork, Vec<IpAddr>)> {
+    let all_of = |node: &NodeNetwork| [node.addresses(), node.external_ips.clone()].concat();
+    let own = nodes.get(&config.node_name).map(all_of).unwrap_or_default();
+    nodes.iter().filter_map(move |(name, node)| {
+        let mut addresses = Vec::new();
+        for address in all_of(node) {
+            if !own.contains(&address) && !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        // That leaves none of a second agent on this machine. WireGuard needs none: the other node speaks first.
+        let counts = match config.backend {
+            Backend::None => false,
+            Backend::WireGuard => true,
+            _ => !addresses.is_empty(),
+        };
+        (counts && *name != config.node_name).then_some((name, node, addresses))
+    })
 }
 
 impl Plan {
     pub(super) fn new(
+        config: &RoutesConfig,
         nodes: &Nodes,
-        own_name: &str,
         underlay: &Underlay,
         observed: &Observed,
     ) -> Plan {
-        let own = nodes.get(own_name).map(|own| own.address);
-        let mut addresses = observed.addresses.iter();
-        let own = addresses.find(|found| Some(found.address.addr()) == own);
+        let own = nodes.get(&config.node_name);
+        let own_cidrs = own.map_or(config.cluster_cidrs.clone(), NodeNetwork::pod_cidrs);
+        let own_link = own.and_then(|own| link_with(&own.addresses(), observed));
         let mut plan = Plan::default();
-        for (name, node) in others(nodes, own_name) {
-            let (to, address) = (node.pod_cidr.trunc(), node.address);
-            let route = underlay.get(&address);
-            // A device that is down has no routes: that with this node's address is the likely one.
-            let device = route.map_or(own.map(|own| own.device), |route| route.device);
-            let link = device.and_then(|index| observed.link(index));
-            let no_route = || NetworkError::NoRoute {
-                node: name.clone(),
-                address,
-            };
-            let has_routes = || {
-                observed
-                    .routes
-                    .iter()
-                    .any(|r| device.is_some() && r.device == device)
-            };
-            match (link, route) {
-                (Some(link), _) if !link.up => {
-                    plan.problem = Some(NetworkError::LinkDown(link.name.clone()))
-                }
-                (Some(link), _) if !link.carrier => {
-                    plan.problem = Some(NetworkError::NoCarrier(link.name.clone()))
-                }
-                (_, None) if has_routes() => plan.unreachable = Some(no_route()),
-                (_, None) => plan.problem = Some(no_route()),
-                _ => {}
+        for (name, node, addresses) in others(nodes, config) {
+            let routed = addresses
+                .iter()
+                .filter_map(|ip| Some((*ip, *underlay.get(ip)?)));
+            let routed: Vec<_> = routed.collect();
+            if let Some(address) = addresses.first() {
+                plan.diagnose(
+                    (name, *address),
+                    routed.first().map(|(_, route)| route),
+                    own_link,
+                    observed,
+                );
             }
-            match route {
-                Some(Route { via: None, .. }) => plan.direct.push(ours(to, address, device)),
-                Some(_) => {
-                    plan.peers.insert(to, address);
-                    plan.link_mtu = link
-                        .map(|link| link.mtu)
-                        .into_iter()
-                        .chain(plan.link_mtu)
-                        .min();
-                }
-                None => {}
+            let mut peer = peer(config.backend, node, &own_cidrs, &routed, observed);
+            peer.name.clone_from(name);
+            let node = name.clone();
+            if config.backend == Backend::WireGuard && peer.public_key.is_none() {
+                plan.unreachable = Some(NetworkError::NoPublicKey(node));
+            } else if peer.candidates.is_empty() && !routed.is_empty() {
+                plan.unreachable = Some(NetworkError::NotOnLink(node));
             }
+            plan.peers.push(peer);
         }
         plan
     }
 
-    /// The routes to remove, and those to add or replace. `tunnel` is the index of that device.
+    fn diagnose(
+        &mut self,
+        (name, address): (&str, IpAddr),
+        route: Option<&Route>,
+        own: Option<&Link>,
+        observed: &Observed,
+    ) {
+        // A device that is down has no routes: that with this node's address is the likely one.
+        let link = route.map_or(own, |route| observed.link(route.device?));
+        let no_route = || NetworkError::NoRoute {
+            node: name.to_owned(),
+            address,
+        };
+        let has_routes = |link: &Link| {
+            let mut all = observed.routes.iter();
+            all.any(|r| r.device == Some(link.index) && r.to.addr().is_ipv4() == address.is_ipv4())
+        };
+        match (link, route) {
+            (Some(link), _) if !link.up => {
+                self.problem = Some(NetworkError::LinkDown(link.name.clone()))
+            }
+            (Some(link), _) if !link.carrier => {
+                self.problem = Some(NetworkError::NoCarrier(link.name.clone()))
+            }
+            (Some(link), None) if has_routes(link) => self.unreachable = Some(no_route()),
+            (_, None) => self.problem = Some(no_route()),
+            _ => {}
+        }
+    }
+
+    /// The tunnel devices that are needed, with their MTUs: those in use, and those on which a silent node may answer.
+    pub(super) fn devices(&self, findings: &Findings) -> BTreeMap<&'static str, u32> {
+        let mut devices = BTreeMap::new();
+        for peer in &self.peers {
+            let (chosen, state) = (
+                peer.chosen(findings),
+                findings.get(&peer.name).map(|f| f.state),
+            );
+            let is_silent = matches!(state, Some(State::Silent | State::Broken));
+            for candidate in peer
+                .candidates
+                .iter()
+                .filter(|c| is_silent || Some(**c) == chosen)
+            {
+                if let Some(device) = candidate.path.device() {
+                    let mtu = devices.entry(device).or_insert(candidate.mtu);
+                    *mtu = candidate.mtu.min(*mtu);
+                }
+            }
+        }
+        devices
+    }
+
+    /// The routes to remove, and those to add or replace.
     pub(super) fn changes(
         &self,
+        findings: &Findings,
         observed: &Observed,
-        tunnel: Option<u32>,
         source: Source,
     ) -> (Vec<Route>, Vec<Route>) {
         let found = observed.routes.iter().filter(|r| r.protocol == PROTOCOL);
-        let found: BTreeMap<Ipv4Net, Route> = found.map(|route| (route.to, *route)).collect();
-        let tunnelled = self.peers.keys().filter(|_| tunnel.is_some());
-        let tunnelled = tunnelled.map(|to| ours(*to, endpoint(*to), tunnel));
-        let mut desired: Vec<Route> = self.direct.iter().copied().chain(tunnelled).collect();
-        let needed: BTreeSet<Ipv4Net> = desired.iter().map(|route| route.to).collect();
+        let found: BTreeMap<IpNet, Route> = found.map(|route| (route.to, *route)).collect();
+        let routes = |peer| routes(peer, findings, observed).unwrap_or_default();
+        let mut desired: Vec<Route> = self.peers.iter().flat_map(routes).collect();
+        let needed: BTreeSet<IpNet> = desired.iter().map(|route| route.to).collect();
         let is_stale = |route: &&Route| source == Source::Api && !needed.contains(&route.to);
+        // What probes have shown is newer than the kernel's routes, whichever the source.
+        let works = |peer: &&Peer| {
+            findings
+                .get(&peer.name)
+                .is_some_and(|f| f.state == State::Working)
+        };
+        let proven: BTreeSet<_> = self
+            .peers
+            .iter()
+            .filter(works)
+            .flat_map(|peer| &peer.pod_cidrs)
+            .collect();
         desired.retain(|route| match found.get(&route.to) {
-            Some(found) => source == Source::Api && found != route,
+            Some(found) => found != route && (source == Source::Api || proven.contains(&route.to)),
             None => true,
         });
         (found.values().filter(is_stale).copied().collect(), desired)
     }
 }
 
-fn ours(to: Ipv4Net, via: Ipv4Addr, device: Option<u32>) -> Route {
-    Route {
-        to,
-        via: Some(via),
-        device,
-        protocol: PROTOCOL,
-        metric: 0,
-    }
+/// `routed` are its addresses with the kernel's route to each, the InternalIPs first.
+fn peer(
+    backend: Backend,
+    node: &NodeNetwork,
+    own_cidrs: &[IpNet],
+    routed: &[(IpAddr, Route)],
+    observed: &Observed,
+) -> Peer {
+    let (mut pod_cidrs, internal) = (node.pod_cidrs(), node.addresses());
+    let mac = vxlan::mac(&pod_cidrs);
+    pod_cidrs.retain(|cidr| IpFamily::of(cidr.addr()).cidr(own_cidrs).is_some());
+    let is_near = |(ip, route): &&(IpAddr, Route)| route.via.is_none() && internal.contains(ip);
+    let mut endpoints: Vec<_> = routed.iter().collect();
+    endpoints.sort_by_key(|found| (!is_near(found), internal.contains(&found.0)));
+    let mut peer = Peer {
+        name: String::new(),
+        pod_cidrs,
+        mac,
+        next_hops: routed
+            .iter()
+            .filter(is_near)
+            .map(|(ip, route)| (*ip, route.device))
+            .collect(),
+        candidates: Vec::new(),
+        endpoints: endpoints.iter().map(|(ip, _)| *ip).collect(),
+        public_key: node.annotations.public_key.clone(),
+        is_probed: node.annotations.answers_probes,
+        is_ready: node.is_ready,
+    };
+    let candidate = |path: Path, route: Option<&Route>| {
+        let link = route.and_then(|route| observed.link(route.device?));
+        let mtu = link
+            .map_or(1500, |link| link.mtu)
+            .saturating_sub(path.overhead());
+        Candidate {
+            path,
+            mtu: usable_mtu(mtu, own_cidrs),
+        }
+    };
+    let near = peer
+        .pod_cidrs
+        .iter()
+        .filter(|cidr| peer.next_hop(**cidr).is_some())
+        .count();
+    // An agent of 0.2 has a tunnel only for nodes behind a router, whatever the backend.
+    let is_old = node.annotations.backend.is_none();
+    let is_direct = near > 0
+        && (is_old
+            || backend == Backend::Routes
+            || (backend == Backend::Auto && near == peer.pod_cidrs.len()));
+    let direct = routed.iter().find(is_near).filter(|_| is_direct);
+    let direct = direct.map(|(_, route)| candidate(Path::Direct, Some(route)));
+    let tunnels = routed
+        .iter()
+        .map(|(ip, route)| candidate(Path::Vxlan(*ip), Some(route)));
+    peer.candidates = match backend {
+        // Also without a key or a route: nothing leaves in clear text.
+        Backend::WireGuard => vec![candidate(
+            Path::WireGuard,
+            endpoints.first().map(|(_, route)| route),
+        )],
+        Backend::Routes | Backend::None => direct.into_iter().collect(),
+        Backend::Auto | Backend::Vxlan => direct.into_iter().chain(tunnels).collect(),
+    };
+    peer.is_probed &= !peer.candidates.is_empty() && !peer.pod_cidrs.is_empty();
+    peer
+}
+
+fn routes(peer: &Peer, findings: &Findings, observed: &Observed) -> Option<Vec<Route>> {
+    let chosen = peer.chosen(findings)?;
+    let tunnel = match chosen.path.device() {
+        Some(name) => Some(observed.named(name)?),
+        None => None,
+    };
+    let found = findings
+        .get(&peer.name)
+        .filter(|f| f.path == Some(chosen.path));
+    let limit = tunnel.map_or(chosen.mtu, |link| link.mtu);
+    let routes = peer.pod_cidrs.iter().filter_map(|to| {
+        let device = tunnel.map(|link| link.index);
+        let (via, device) = match chosen.path {
+            Path::Direct => peer.next_hop(*to).map(|(ip, device)| (Some(ip), device))?,
+            Path::Vxlan(_) => (Some(vxlan::gateway(*to, peer.mac)), device),
+            Path::WireGuard => (None, device),
+        };
+        let mtu = found.and_then(|f| f.mtu).map(|mtu| usable_mtu(mtu, &[*to]));
+        Some(Route {
+            to: *to,
+            via,
+            device,
+            protocol: PROTOCOL,
+            // The kernel's defaults.
+            metric: if to.addr().is_ipv4() { 0 } else { 1024 },
+            mtu: mtu.filter(|mtu| *mtu < limit),
+        })
+    });
+    Some(routes.collect())
 }

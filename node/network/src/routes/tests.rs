@@ -1,15 +1,13 @@
 //! Routes to other nodes in a real kernel.
 
-use std::io::{Read, Write};
+mod cluster;
+mod paths;
 
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::nodes::upsert;
 use super::*;
 use crate::testbed::{Namespace, missing};
-
-/// Bytes each way through the tunnel.
-const LENGTH: usize = 64 * 1024;
 
 /// Name, podCIDR and address of each.
 fn nodes(all: &[(&str, &str, &str)]) -> Nodes {
@@ -25,9 +23,15 @@ fn nodes(all: &[(&str, &str, &str)]) -> Nodes {
 /// One round; gives this node's own failure, or else that of a peer.
 fn round(node: &Namespace, own: &'static str, nodes: Nodes, source: Source) -> String {
     node.block_on(move || async move {
-        let (handle, mut found) = (connect().expect("netlink"), Findings::default());
-        let outcome = kernel::reconcile(&handle, &nodes, own, source, &mut found).await;
-        match (outcome, found.unreachable) {
+        let config = RoutesConfig {
+            node_name: own.into(),
+            ..RoutesConfig::default()
+        };
+        let mut reconciler = Reconciler::new(&config).expect("netlink");
+        let outcome = reconciler
+            .round(&nodes, source, &plan::Findings::new())
+            .await;
+        match (outcome, reconciler.plan.unreachable.take()) {
             (Err(error), _) => error.to_string(),
             (_, Some(error)) => format!("peer: {error}"),
             _ => String::new(),
@@ -46,7 +50,7 @@ fn a_node_that_lost_its_network_is_forgotten() {
 
 #[test]
 fn the_kernel_follows_nodes_and_links() {
-    if let Some(reason) = missing(&["ip", "bridge"]) {
+    if let Some(reason) = missing(&["ip", "bridge", "nft"]) {
         skip::because(reason);
         return;
     }
@@ -104,68 +108,30 @@ fn the_kernel_follows_nodes_and_links() {
     assert_eq!(listed(&[a]), "", "a node alone needs no link");
 }
 
-/// Two nodes with a router between them that knows nothing of pods.
 #[test]
-fn pods_behind_a_router_are_reached_through_the_tunnel() {
-    if let Some(reason) = missing(&["ip"]) {
-        skip::because(reason);
-        return;
+fn the_checkpoint_has_what_0_2_reads() {
+    let node = json!({"metadata": {"name": "a"}, "spec": {"podCIDRs": ["fd42::/64", "10.42.0.0/24"]},
+        "status": {"addresses": [{"type": "InternalIP", "address": "fd00::1"}, {"type": "InternalIP", "address": "192.0.2.1"}]}});
+    let mut all = Nodes::new();
+    upsert(&mut all, &serde_json::from_value(node).expect("a Node"));
+    let saved = serde_json::to_value(&all).expect("JSON");
+    assert_eq!(
+        [&saved["a"]["pod_cidr"], &saved["a"]["address"]],
+        ["10.42.0.0/24", "192.0.2.1"]
+    );
+    assert_eq!(serde_json::from_value::<Nodes>(saved).expect("nodes"), all);
+}
+
+#[test]
+fn only_a_key_gets_into_the_configuration_of_wireguard() {
+    let body = "A".repeat(42);
+    assert!(wireguard::is_key(&format!("{body}A=")));
+    for text in [
+        format!("{body}B="),
+        format!("{body}AA"),
+        format!("{body}A=\nAllowedIPs=::/0"),
+        String::new(),
+    ] {
+        assert!(!wireguard::is_key(&text), "{text}");
     }
-    let (a, b, router) = (Namespace::new(), Namespace::new(), Namespace::new());
-    router.plug("to-a", &a);
-    router.plug("to-b", &b);
-    router.ip("addr add 192.0.2.254/24 dev to-a");
-    router.ip("addr add 203.0.113.254/24 dev to-b");
-    router.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("forwarding"));
-    let sides = [
-        (
-            &a,
-            "192.0.2.1",
-            "192.0.2.254",
-            "10.42.0",
-            "203.0.113.1",
-            "10.42.1",
-        ),
-        (
-            &b,
-            "203.0.113.1",
-            "203.0.113.254",
-            "10.42.1",
-            "192.0.2.1",
-            "10.42.0",
-        ),
-    ];
-    for (node, own, router, pods, peer, others) in sides {
-        node.ip(&format!("addr add {own}/24 dev eth0"));
-        node.ip(&format!("route add default via {router}"));
-        // Stands for the bridge with its pods.
-        node.ip(&format!("addr add {pods}.1/24 dev lo"));
-        let (pods, others) = (format!("{pods}.0/24"), format!("{others}.0/24"));
-        let both = nodes(&[("own", &pods, own), ("peer", &others, peer)]);
-        assert_eq!(round(node, "own", both, Source::Api), "");
-    }
-    // More than one packet each way, filled to the brim.
-    let listener = b.run(|| std::net::TcpListener::bind("10.42.1.1:0").expect("an address"));
-    let to = listener.local_addr().expect("it listens");
-    let echo = std::thread::spawn(move || {
-        let (mut stream, from) = listener.accept().expect("a connection");
-        let mut bytes = vec![0; LENGTH];
-        stream.read_exact(&mut bytes).expect("all of it");
-        stream.write_all(&bytes).expect("it goes back");
-        from
-    });
-    let answer = a.block_on(move || async move {
-        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-        socket
-            .bind("10.42.0.1:0".parse().expect("an address"))
-            .expect("own");
-        let mut stream = socket.connect(to).await.expect("through the tunnel");
-        stream.write_all(&[7; LENGTH]).await.expect("it is sent");
-        let mut answer = vec![0; LENGTH];
-        stream.read_exact(&mut answer).await.expect("all of it");
-        answer
-    });
-    assert_eq!(answer, [7; LENGTH]);
-    let from = echo.join().expect("no panic");
-    assert_eq!(from.ip().to_string(), "10.42.0.1", "pods see who calls");
 }

@@ -1,125 +1,210 @@
-//! The VXLAN device that leads to nodes behind a router.
+//! The VXLAN devices, one for each family of the nodes' addresses, and the rules that keep pods from sending to them.
 //!
 //! Nothing is learned from packets: a peer's MAC address follows from the network of its pods, and the forwarding entry says
 //! at which node's address it is. The device speaks the port that Linux gives VXLAN by itself. It must not know routes.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::net::{IpAddr, Ipv6Addr};
 
 use futures::TryStreamExt;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use rtnetlink::{Error, Handle, LinkUnspec, LinkVxlan};
+use rtnetlink::{Error, Handle, LinkVxlan};
 
-use crate::error::NetworkError;
-use crate::kernel::netlink::{Address, Observed, step};
+use super::device::Device;
+use super::plan::Peer;
+use crate::family::IpFamily;
 
-/// The name of the device.
-pub(crate) const DEVICE: &str = "xebec-vxlan";
 /// Which virtual network the packets belong to.
-const VNI: u32 = 88;
+const VNI: u8 = 88;
 /// The UDP port that all nodes listen on.
-const PORT: u16 = 8472;
-/// What VXLAN puts around a packet, in bytes: IPv4, UDP, VXLAN and Ethernet headers.
-const OVERHEAD: u32 = 20 + 8 + 8 + 14;
+pub(super) const PORT: u16 = 8472;
+/// The table of [`guard`].
+pub(super) const TABLE: &str = "xebec-tunnel";
 
-/// The tunnel's address at the node whose pods have this network: its first, which no pod gets.
-pub(super) fn endpoint(pod_cidr: Ipv4Net) -> Ipv4Addr {
-    pod_cidr.network()
+/// The device for nodes' addresses of a family. Either carries pods' packets of both.
+pub(super) fn device(underlay: IpFamily) -> &'static str {
+    match underlay {
+        IpFamily::V4 => "xebec-vxlan",
+        IpFamily::V6 => "xebec-vxlan6",
+    }
 }
 
-/// The tunnel's MAC address at the node whose pods have this network.
-fn mac(pod_cidr: Ipv4Net) -> [u8; 6] {
-    let [a, b, c, d] = endpoint(pod_cidr).octets();
-    // 0x0e: locally administered, no multicast, and not what the bridges have.
-    [0x0e, 0x58, a, b, c, d]
+/// What VXLAN puts around a packet, in bytes: IP, UDP, VXLAN and Ethernet headers.
+pub(super) fn overhead(underlay: IpFamily) -> u32 {
+    let ip = if underlay == IpFamily::V4 { 20 } else { 40 };
+    ip + 8 + 8 + 14
 }
 
-/// Makes the device of the node whose pods have the network `own`, or changes what differs; gives its index. `link_mtu` is that of
-/// the devices that carry its packets.
-pub(super) async fn ensure(
-    handle: &Handle,
-    observed: &mut Observed,
-    own: Ipv4Net,
-    link_mtu: u32,
-) -> Result<u32, NetworkError> {
-    let (mac, mtu) = (mac(own).to_vec(), link_mtu.saturating_sub(OVERHEAD));
-    if observed.named(DEVICE).is_none() {
-        tracing::info!(device = DEVICE, "creating the VXLAN device");
-        let device = LinkVxlan::new(DEVICE, VNI).port(PORT).learning(false);
-        let made = handle.link().add(device.build()).execute().await;
-        made.map_err(step(format!("create the device {DEVICE}")))?;
-        *observed = Observed::read(handle).await?;
+/// The next hop towards a node's pods. IPv6 wants one outside their network.
+pub(super) fn gateway(pod_cidr: IpNet, mac: [u8; 6]) -> IpAddr {
+    let [a, b, c, d, e, f] = mac;
+    match pod_cidr {
+        IpNet::V4(cidr) => cidr.network().into(),
+        IpNet::V6(_) => [
+            0xfe,
+            0x80,
+            0,
+            0,
+            0,
+            0,
+            0,
+            0,
+            a ^ 2,
+            b,
+            c,
+            0xff,
+            0xfe,
+            d,
+            e,
+            f,
+        ]
+        .into(),
     }
-    let missing = || step(format!("find {DEVICE}"))(Error::RequestFailed);
-    let link = observed.named(DEVICE).ok_or_else(missing)?;
-    if !link.up || link.mac != mac || link.mtu != mtu {
-        let change = LinkUnspec::new_with_index(link.index).address(mac).mtu(mtu);
-        let changed = handle.link().set(change.up().build()).execute().await;
-        changed.map_err(step(format!("bring up {DEVICE}")))?;
-    }
-    let desired = Address {
-        device: link.index,
-        address: endpoint(own).into(),
-    };
-    let failed = || step(format!("give {DEVICE} the address {}", endpoint(own)));
-    if !observed.addresses.contains(&desired) {
-        desired.add(handle).await.map_err(failed())?;
-    }
-    for found in &observed.addresses {
-        if found.device == link.index && *found != desired {
-            found.remove(handle).await.map_err(failed())?;
+}
+
+/// The tunnel's MAC address at the node whose pods have these networks, IPv4 first. It is locally administered, no multicast, and not
+/// what the bridges have.
+pub(super) fn mac(pod_cidrs: &[IpNet]) -> [u8; 6] {
+    match pod_cidrs.first() {
+        Some(IpNet::V4(cidr)) => {
+            let [a, b, c, d] = cidr.network().octets();
+            [0x0e, 0x58, a, b, c, d]
         }
+        Some(IpNet::V6(cidr)) => {
+            // The end of the prefix is what tells nodes apart.
+            let prefix = cidr
+                .network()
+                .to_bits()
+                .checked_shr(128 - u32::from(cidr.prefix_len()));
+            let [.., a, b, c, d, e] = prefix.unwrap_or_default().to_be_bytes();
+            [0x1e, a, b, c, d, e]
+        }
+        None => [0; 6],
     }
-    Ok(link.index)
+}
+
+/// The payload of the UDP packet that a device would make of an IP packet.
+pub(super) fn encapsulate(from: [u8; 6], to: [u8; 6], packet: &[u8]) -> Vec<u8> {
+    let is_ipv4 = packet.first().is_some_and(|byte| byte >> 4 == 4);
+    let ether_type = if is_ipv4 { [0x08, 0x00] } else { [0x86, 0xdd] };
+    [
+        &[8, 0, 0, 0, 0, 0, VNI, 0][..],
+        &to,
+        &from,
+        &ether_type,
+        packet,
+    ]
+    .concat()
+}
+
+/// The device of the node whose pods have the networks `own`.
+pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_> {
+    let name = device(underlay);
+    let mut request = LinkVxlan::new(name, VNI.into()).port(PORT).learning(false);
+    if underlay == IpFamily::V6 {
+        request = request.local6(Ipv6Addr::UNSPECIFIED);
+    }
+    Device {
+        name,
+        module: "vxlan",
+        request: request.build(),
+        mac: Some(mac(own)),
+        mtu,
+        own,
+    }
+}
+
+/// Replaces the table, or only removes it if there are no `cluster_cidrs`. A pod that could send our VXLAN packets to a node, masqueraded
+/// as its own node, could put any address inside. They are known by the VNI, which covers every address of every node.
+pub(super) fn guard(cluster_cidrs: &[IpNet]) -> String {
+    let mut text = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
+    if cluster_cidrs.is_empty() {
+        return text;
+    }
+    let ours = format!("udp dport {PORT} @th,96,24 {VNI}");
+    let (mut input, mut forward) = (format!("{ours} iifname \"xebec*\" drop\n"), String::new());
+    for cidr in cluster_cidrs {
+        let ip = IpFamily::of(cidr.addr()).nft();
+        let _ = writeln!(
+            input,
+            "{ours} {ip} saddr {cidr} drop\n{ours} {ip} daddr {cidr} drop"
+        );
+        // Between pods they may pass: a cluster may run inside this one.
+        let _ = writeln!(
+            forward,
+            "{ours} {ip} daddr {cidr} accept\n{ours} {ip} saddr {cidr} drop"
+        );
+    }
+    let _ = writeln!(
+        text,
+        "table inet {TABLE} {{\nchain input {{\ntype filter hook input priority filter; policy accept;\n{input}}}\n\
+         chain forward {{\ntype filter hook forward priority filter; policy accept;\n{forward}{ours} iifname \"xebec*\" drop\n}}\n}}"
+    );
+    text
 }
 
 /// A permanent neighbour or FDB entry: a MAC address, and the peer's end of the tunnel or the peer node's own address.
-type Entry = (Vec<u8>, Ipv4Addr);
+type Entry = (Vec<u8>, IpAddr);
 
-/// Gives each network of pods in `peers` its two entries, of which that of the FDB names the node. Others are removed if `prune`.
+/// Gives each peer an FDB entry that names its address, and a neighbour entry for each podCIDR. Others are removed if `prune`.
 pub(super) async fn set_peers(
     handle: &Handle,
     device: u32,
-    peers: &BTreeMap<Ipv4Net, Ipv4Addr>,
+    peers: &[(&Peer, IpAddr)],
     prune: bool,
 ) -> Result<(), Error> {
     let neighbours = handle.neighbours();
-    for family in [AddressFamily::Bridge, AddressFamily::Inet] {
+    for family in [
+        AddressFamily::Bridge,
+        AddressFamily::Inet,
+        AddressFamily::Inet6,
+    ] {
         let request = |(mac, ip): &Entry| match family {
             AddressFamily::Bridge => neighbours
                 .add_bridge(device, mac)
                 .flags(NeighbourFlags::Own)
-                .destination(IpAddr::V4(*ip)),
+                .destination(*ip),
             _ => neighbours
-                .add(device, IpAddr::V4(*ip))
+                .add(device, *ip)
                 .link_layer_address(mac)
                 .state(NeighbourState::Permanent),
         };
-        let mut missing = BTreeMap::new();
-        for (pods, node) in peers {
-            let is_fdb = family == AddressFamily::Bridge;
-            missing.insert(
-                mac(*pods).to_vec(),
-                if is_fdb { *node } else { endpoint(*pods) },
-            );
-        }
+        let desired = peers.iter().filter_map(|(peer, node)| {
+            let ip = match family {
+                AddressFamily::Bridge => *node,
+                AddressFamily::Inet => gateway(IpFamily::V4.cidr(&peer.pod_cidrs)?, peer.mac),
+                _ => gateway(IpFamily::V6.cidr(&peer.pod_cidrs)?, peer.mac),
+            };
+            Some((peer.mac.to_vec(), ip))
+        });
+        let desired: BTreeSet<Entry> = desired.collect();
         let all = neighbours.get().set_address_family(family).execute();
         let all: Vec<NeighbourMessage> = all.try_collect().await?;
-        let ours = all.iter().filter(|found| found.header.ifindex == device);
-        for found in ours.filter_map(entry) {
-            if !prune || missing.get(&found.0) == Some(&found.1) {
-                missing.remove(&found.0);
-            } else {
-                let message = request(&found).message_mut().clone();
-                neighbours.del(message).execute().await?;
-            }
+        let ours = all
+            .iter()
+            .filter(|found| found.header.ifindex == device && found.header.family == family);
+        let found: BTreeSet<Entry> = ours.filter_map(entry).collect();
+        for stale in found.difference(&desired).filter(|_| prune) {
+            neighbours
+                .del(request(stale).message_mut().clone())
+                .execute()
+                .await?;
         }
-        for entry in missing {
-            request(&entry).replace().execute().await?;
+        let kept: BTreeSet<_> = found
+            .iter()
+            .filter(|_| !prune)
+            .map(|(mac, _)| mac)
+            .collect();
+        for missing in desired
+            .difference(&found)
+            .filter(|(mac, _)| !kept.contains(mac))
+        {
+            request(missing).replace().execute().await?;
         }
     }
     Ok(())
@@ -130,11 +215,17 @@ fn entry(message: &NeighbourMessage) -> Option<Entry> {
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(address) => mac = Some(address.clone()),
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => ip = Some(*address),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
+                ip = Some((*address).into())
+            }
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
+                ip = Some((*address).into())
+            }
             NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
-                ip = <[u8; 4]>::try_from(bytes.as_slice())
-                    .ok()
-                    .map(Ipv4Addr::from);
+                let v4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
+                ip = v4
+                    .or(<[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from))
+                    .ok();
             }
             _ => {}
         }
@@ -149,8 +240,10 @@ mod tests {
 
     #[test]
     fn ends_follow_from_the_network_of_pods() {
-        let network: Ipv4Net = "10.42.3.0/24".parse().expect("a network");
-        assert_eq!(endpoint(network).to_string(), "10.42.3.0");
-        assert_eq!(mac(network), [0x0e, 0x58, 10, 42, 3, 0]);
+        let [v4, v6] =
+            ["10.42.3.0/24", "fd42:0:0:3::/64"].map(|cidr| cidr.parse().expect("a network"));
+        assert_eq!(mac(&[v4, v6]), [0x0e, 0x58, 10, 42, 3, 0]);
+        assert_eq!(gateway(v4, mac(&[v4])).to_string(), "10.42.3.0");
+        assert_eq!(gateway(v6, mac(&[v6])).to_string(), "fe80::1c00:ff:fe00:3");
     }
 }

@@ -1,0 +1,83 @@
+//! What the tunnel devices have in common: they are made when needed, and kept up with their MTU and address.
+//!
+//! It must not know peers.
+
+use ipnet::IpNet;
+use rtnetlink::packet_route::link::LinkMessage;
+use rtnetlink::{Error, Handle, LinkUnspec};
+
+use crate::error::NetworkError;
+use crate::family::IpFamily;
+use crate::kernel::netlink::{Address, Observed, step};
+
+/// A device as it should be.
+pub(super) struct Device<'a> {
+    pub(super) name: &'static str,
+    /// The kernel module that it needs.
+    pub(super) module: &'static str,
+    pub(super) request: LinkMessage,
+    pub(super) mac: Option<[u8; 6]>,
+    pub(super) mtu: u32,
+    /// This node's podCIDRs. The first IPv4 address, which no pod gets, is the device's.
+    pub(super) own: &'a [IpNet],
+}
+
+impl Device<'_> {
+    /// Makes it or changes what differs; gives its index.
+    pub(super) async fn ensure(
+        self,
+        handle: &Handle,
+        observed: &mut Observed,
+    ) -> Result<u32, NetworkError> {
+        let name = self.name;
+        if observed.named(name).is_none() {
+            match handle.link().add(self.request).execute().await {
+                Err(Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EOPNOTSUPP => {
+                    return Err(NetworkError::NoModule(self.module));
+                }
+                made => made.map_err(step(format!("create the device {name}")))?,
+            }
+            tracing::info!(device = name, "created the tunnel device");
+            *observed = Observed::read(handle).await?;
+        }
+        let missing = || step(format!("find {name}"))(Error::RequestFailed);
+        let link = observed.named(name).ok_or_else(missing)?.clone();
+        if !link.up || self.mac.is_some_and(|mac| link.mac != mac) || link.mtu != self.mtu {
+            let mut change = LinkUnspec::new_with_index(link.index).mtu(self.mtu).up();
+            if let Some(mac) = self.mac {
+                change = change.address(mac.to_vec());
+            }
+            let changed = handle.link().set(change.build()).execute().await;
+            changed.map_err(step(format!("bring up {name}")))?;
+            *observed = Observed::read(handle).await?;
+        }
+        let desired = IpFamily::V4.cidr(self.own).map(|own| Address {
+            device: link.index,
+            address: own.network().into(),
+        });
+        let failed = || step(format!("set the address of {name}"));
+        if let Some(desired) = desired.filter(|desired| !observed.addresses.contains(desired)) {
+            desired.add(handle).await.map_err(failed())?;
+        }
+        for found in &observed.addresses {
+            if found.device == link.index && Some(*found) != desired {
+                found.remove(handle).await.map_err(failed())?;
+            }
+        }
+        loosen_reverse_path_filter(name)?;
+        Ok(link.index)
+    }
+}
+
+/// Probes, and packets of a node that has changed its path first, come through a tunnel that the route back does not take.
+fn loosen_reverse_path_filter(device: &str) -> Result<(), NetworkError> {
+    let path = format!("/proc/sys/net/ipv4/conf/{device}/rp_filter");
+    if std::fs::read_to_string(&path).is_ok_and(|value| value.trim() == "2") {
+        return Ok(());
+    }
+    std::fs::write(&path, "2").map_err(|source| NetworkError::File {
+        action: "cannot write",
+        path: path.into(),
+        source,
+    })
+}

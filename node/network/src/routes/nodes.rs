@@ -1,0 +1,138 @@
+//! What routes need to know of each Node object, from a watch.
+//!
+//! It must not know the kernel.
+
+use std::collections::BTreeMap;
+use std::iter::once;
+use std::net::IpAddr;
+
+use futures::StreamExt;
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::{self, Event, watcher};
+use node_io::WatchBackoff;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::publish::{Annotations, Published};
+
+/// Where a node's pods are. `pod_cidr` and `address` are of IPv4 where the node has it: 0.2 reads these two from the checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeNetwork {
+    #[serde(with = "crate::as_text::one")]
+    pod_cidr: IpNet,
+    address: IpAddr,
+    #[serde(default, with = "crate::as_text")]
+    other_pod_cidrs: Vec<IpNet>,
+    #[serde(default)]
+    other_addresses: Vec<IpAddr>,
+    #[serde(default)]
+    pub(super) external_ips: Vec<IpAddr>,
+    #[serde(default)]
+    pub(super) annotations: Annotations,
+    #[serde(skip)]
+    pub(super) is_ready: bool,
+}
+
+/// The networks of nodes by name.
+pub(crate) type Nodes = BTreeMap<String, NodeNetwork>;
+
+impl NodeNetwork {
+    /// IPv4 first.
+    pub(super) fn pod_cidrs(&self) -> Vec<IpNet> {
+        let all = once(&self.pod_cidr).chain(&self.other_pod_cidrs);
+        all.map(IpNet::trunc).collect()
+    }
+
+    /// Those of its `--network-interface`, or else its InternalIPs; IPv4 first.
+    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+        if self.annotations.addresses.is_empty() {
+            let all = once(&self.address).chain(&self.other_addresses);
+            return all.copied().collect();
+        }
+        self.annotations.addresses.clone()
+    }
+
+    fn of(node: &Node) -> Option<NodeNetwork> {
+        let (spec, status) = (node.spec.as_ref()?, node.status.as_ref()?);
+        let cidrs = spec.pod_cidrs.iter().flatten().chain(spec.pod_cidr.iter());
+        let cidrs = cidrs.filter_map(|cidr| cidr.parse().ok());
+        let cidrs = one_per_family(cidrs, IpNet::addr);
+        let addresses = |kind: &str| {
+            let all = status.addresses.iter().flatten();
+            let all = all.filter(|address| address.type_ == kind);
+            one_per_family(all.filter_map(|a| a.address.parse().ok()), |ip| *ip)
+        };
+        let internal: Vec<IpAddr> = addresses("InternalIP");
+        let mut conditions = status.conditions.iter().flatten();
+        Some(NodeNetwork {
+            pod_cidr: *cidrs.first()?,
+            address: *internal.first()?,
+            other_pod_cidrs: cidrs[1..].to_vec(),
+            other_addresses: internal[1..].to_vec(),
+            external_ips: addresses("ExternalIP"),
+            annotations: Annotations::of(node),
+            is_ready: conditions.any(|c| c.type_ == "Ready" && c.status == "True"),
+        })
+    }
+}
+
+/// The first of each family, IPv4 first.
+pub(super) fn one_per_family<T>(all: impl Iterator<Item = T>, ip: fn(&T) -> IpAddr) -> Vec<T> {
+    let mut all: Vec<T> = all.collect();
+    all.sort_by_key(|item| ip(item).is_ipv6());
+    all.dedup_by_key(|item| ip(item).is_ipv6());
+    all
+}
+
+/// Lists and watches the nodes, for ever. `stored` gets what the object of this node says.
+pub(crate) async fn watch_nodes(
+    client: kube::Client,
+    own_name: &str,
+    listed: &watch::Sender<Option<Nodes>>,
+    stored: &watch::Sender<Option<Published>>,
+) {
+    let stream = watcher(kube::Api::<Node>::all(client), watcher::Config::default())
+        .backoff(WatchBackoff::default());
+    let mut stream = std::pin::pin!(stream);
+    let mut nodes = Nodes::new();
+    while let Some(event) = stream.next().await {
+        let is_whole = matches!(
+            event,
+            Ok(Event::InitDone | Event::Apply(_) | Event::Delete(_))
+        );
+        match event {
+            Ok(Event::Init) => nodes.clear(),
+            Ok(Event::InitApply(node) | Event::Apply(node)) => {
+                if node.metadata.name.as_deref() == Some(own_name) {
+                    super::set(stored, Some(Published::of(&node)));
+                }
+                upsert(&mut nodes, &node);
+            }
+            Ok(Event::InitDone) => {}
+            Ok(Event::Delete(node)) => {
+                let name = node.metadata.name.unwrap_or_default();
+                if name == own_name {
+                    super::set(stored, None);
+                }
+                nodes.remove(&name);
+            }
+            Err(error) => tracing::warn!(%error, "failed to watch Nodes; retrying"),
+        }
+        if is_whole && listed.borrow().as_ref() != Some(&nodes) {
+            listed.send_replace(Some(nodes.clone()));
+        }
+    }
+}
+
+/// Remembers a node, or forgets it while it has no network.
+pub(super) fn upsert(nodes: &mut Nodes, node: &Node) {
+    let Some(name) = node.metadata.name.clone() else {
+        return;
+    };
+    match NodeNetwork::of(node) {
+        Some(network) => nodes.insert(name, network),
+        None => nodes.remove(&name),
+    };
+}

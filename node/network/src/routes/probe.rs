@@ -1,0 +1,373 @@
+//! Sends and answers probes: UDP packets between the gateway addresses of two nodes' pod networks.
+//!
+//! They are built by hand, so that each takes the path that it tests and not that of the routes. The network sees what it would see of
+//! pods: a foreign address on the link, or a VXLAN packet. It must not know routes.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::task::Poll;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use nix::sys::socket::{
+    AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt,
+};
+use tokio::io::ReadBuf;
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::plan::{Candidate, Finding, Findings, Path, Peer};
+use super::survey::{Survey, TIMEOUT};
+use super::vxlan;
+use crate::checkpoint::Checkpoint;
+use crate::error::NetworkError;
+use crate::family::IpFamily;
+
+/// The UDP port of probes and their answers.
+pub(crate) const PORT: u16 = 8473;
+/// The time between two checks of a node in a small cluster.
+const MIN_PERIOD: Duration = Duration::from_secs(10);
+/// In a larger one, a node checks one other in this time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The most nodes that are sent probes in one second, whatever happens.
+const MAX_PER_SECOND: usize = 64;
+/// Packets to a node that is down wait in the socket until ARP gives up, and must not hold up others.
+const BUFFER_BYTES: usize = 4 << 20;
+const MAGIC: [u8; 4] = *b"xbp1";
+const MESSAGE_BYTES: usize = 14;
+/// The kind of a message that is no probe; the others name a path.
+const ANSWER: u8 = 0;
+
+/// Who probes whom.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Targets {
+    /// This node's podCIDRs; none while it lacks their gateway addresses.
+    pub(super) own: Vec<IpNet>,
+    pub(super) peers: Vec<Peer>,
+}
+
+/// The address of the bridge at the node whose pods have this network.
+pub(super) fn address(pod_cidr: IpNet) -> IpAddr {
+    match pod_cidr.network() {
+        IpAddr::V4(ip) => Ipv4Addr::from(ip.to_bits() | 1).into(),
+        IpAddr::V6(ip) => Ipv6Addr::from(ip.to_bits() | 1).into(),
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Message {
+    kind: u8,
+    option: u8,
+    nonce: u64,
+}
+
+impl Message {
+    fn kind_of(path: Path) -> u8 {
+        match path {
+            Path::Direct => 1,
+            Path::Vxlan(IpAddr::V4(_)) => 2,
+            Path::Vxlan(IpAddr::V6(_)) => 3,
+            Path::WireGuard => 4,
+        }
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Message> {
+        let ([kind, option], rest) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
+        let nonce = u64::from_be_bytes(*rest.first_chunk()?);
+        Some(Message {
+            kind: *kind,
+            option: *option,
+            nonce,
+        })
+    }
+
+    /// An IP packet that must not be fragmented, padded to `size`.
+    fn packet(self, from: IpAddr, to: IpAddr, size: u32) -> Vec<u8> {
+        const UDP: u8 = 17;
+        let octets = |ip| match ip {
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
+        };
+        let addresses = [octets(from), octets(to)].concat();
+        let header_bytes: u16 = if to.is_ipv4() { 20 } else { 40 };
+        let total = u16::try_from(size)
+            .unwrap_or(u16::MAX)
+            .max(header_bytes + 8 + MESSAGE_BYTES as u16);
+        let (length, port) = ((total - header_bytes).to_be_bytes(), PORT.to_be_bytes());
+        let mut udp = [
+            &port[..],
+            &port,
+            &length,
+            &[0, 0],
+            &MAGIC,
+            &[self.kind, self.option],
+            &self.nonce.to_be_bytes(),
+        ]
+        .concat();
+        // The padding is zeros, which add nothing to the sum.
+        let sum = checksum(&[&addresses[..], &[0, UDP], &length, &udp].concat());
+        udp[6..8].copy_from_slice(&if sum == [0, 0] { [0xff, 0xff] } else { sum });
+        let mut packet = if to.is_ipv4() {
+            let mut header = [
+                &[0x45, 0][..],
+                &total.to_be_bytes(),
+                &[0, 0, 0x40, 0, 64, UDP, 0, 0],
+                &addresses,
+            ]
+            .concat();
+            let sum = checksum(&header);
+            header[10..12].copy_from_slice(&sum);
+            header
+        } else {
+            [&[0x60, 0, 0, 0][..], &length, &[UDP, 64], &addresses].concat()
+        };
+        packet.extend(udp);
+        packet.resize(total.into(), 0);
+        packet
+    }
+}
+
+/// The Internet checksum of an even number of bytes.
+fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let words = bytes
+        .chunks_exact(2)
+        .map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    let sum = words.fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum + u16::from(carry)
+    });
+    (!sum).to_be_bytes()
+}
+
+#[derive(Default)]
+struct Sockets {
+    own: Vec<IpNet>,
+    listeners: Vec<UdpSocket>,
+    /// By family: one that takes whole IP packets and sends them via the address given, and one for VXLAN packets.
+    senders: BTreeMap<IpFamily, [std::net::UdpSocket; 2]>,
+}
+
+impl Sockets {
+    async fn open(own: &[IpNet]) -> std::io::Result<Sockets> {
+        let mut sockets = Sockets {
+            own: own.to_vec(),
+            ..Sockets::default()
+        };
+        for cidr in own {
+            let listener = UdpSocket::bind((address(*cidr), PORT)).await?;
+            let _ = setsockopt(&listener, sockopt::RcvBufForce, &BUFFER_BYTES);
+            sockets.listeners.push(listener);
+        }
+        for (family, domain) in [
+            (IpFamily::V4, AddressFamily::Inet),
+            (IpFamily::V6, AddressFamily::Inet6),
+        ] {
+            let open = |kind, protocol| {
+                let socket = socket(
+                    domain,
+                    kind,
+                    SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC,
+                    protocol,
+                )?;
+                let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
+                // It is never read.
+                let _ = setsockopt(&socket, sockopt::RcvBuf, &0);
+                Ok::<_, nix::Error>(std::net::UdpSocket::from(socket))
+            };
+            match (
+                open(SockType::Raw, SockProtocol::Raw),
+                open(SockType::Datagram, SockProtocol::Udp),
+            ) {
+                (Ok(raw), Ok(udp)) => drop(sockets.senders.insert(family, [raw, udp])),
+                (Err(nix::Error::EAFNOSUPPORT), _) => {}
+                (Err(error), _) | (_, Err(error)) => return Err(error.into()),
+            }
+        }
+        Ok(sockets)
+    }
+
+    /// What cannot be sent is as lost.
+    fn send(&self, peer: &Peer, pods: IpNet, by: Candidate, message: Message) -> Option<usize> {
+        let own = IpFamily::of(pods.addr()).cidr(&self.own)?;
+        let packet = message.packet(address(own), address(pods), by.mtu);
+        let (via, port, bytes) = match by.path {
+            Path::Direct => (peer.next_hop(pods)?.0, 0, packet),
+            Path::WireGuard => (address(pods), 0, packet),
+            Path::Vxlan(ip) => (
+                ip,
+                vxlan::PORT,
+                vxlan::encapsulate(vxlan::mac(&self.own), peer.mac, &packet),
+            ),
+        };
+        let [raw, udp] = self.senders.get(&IpFamily::of(via))?;
+        if port == 0 { raw } else { udp }
+            .send_to(&bytes, SocketAddr::new(via, port))
+            .ok()
+    }
+
+    async fn receive(&self) -> Option<(Message, IpAddr)> {
+        std::future::poll_fn(|context| {
+            for listener in &self.listeners {
+                let mut bytes = [0; MESSAGE_BYTES];
+                let mut buffer = ReadBuf::new(&mut bytes);
+                if let Poll::Ready(from) = listener.poll_recv_from(context, &mut buffer) {
+                    return Poll::Ready(
+                        Message::parse(buffer.filled()).zip(from.ok().map(|from| from.ip())),
+                    );
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+#[derive(Default)]
+struct Prober {
+    sockets: Sockets,
+    surveys: BTreeMap<String, Survey>,
+    /// The nodes by the addresses that their probes come from.
+    senders: BTreeMap<IpAddr, (String, IpNet)>,
+    random: RandomState,
+}
+
+impl Prober {
+    fn retarget(&mut self, peers: Vec<Peer>, known: &Findings, now: Instant) {
+        let mut old = std::mem::take(&mut self.surveys);
+        self.senders.clear();
+        for peer in peers {
+            let name = peer.name.clone();
+            let senders = peer
+                .pod_cidrs
+                .iter()
+                .map(|cidr| (address(*cidr), (name.clone(), *cidr)));
+            self.senders.extend(senders);
+            let kept = old.remove(&name).filter(|survey| survey.peer == peer);
+            let mut finding = known.get(&name).copied().unwrap_or_default();
+            if !peer.is_ready {
+                // Its silence was no fault of the path.
+                finding = Finding {
+                    state: Default::default(),
+                    ..finding
+                };
+            }
+            self.surveys.insert(
+                name,
+                kept.unwrap_or_else(|| Survey::new(peer, finding, now)),
+            );
+        }
+    }
+
+    /// Sends what is due, the longest due first.
+    fn tick(&mut self, now: Instant) {
+        let count = u32::try_from(self.surveys.len()).unwrap_or(u32::MAX);
+        let period = MIN_PERIOD.max(CHECK_INTERVAL * count);
+        let mut due: Vec<_> = self.surveys.values_mut().filter(|s| s.due <= now).collect();
+        due.sort_by_key(|survey| survey.due);
+        for survey in due.into_iter().take(MAX_PER_SECOND) {
+            let nonce = self.random.hash_one((now, &survey.peer.name));
+            let probes = survey.advance(now, period, nonce).to_vec();
+            for (option, by) in (0..).zip(probes) {
+                let message = Message {
+                    kind: Message::kind_of(by.path),
+                    option,
+                    nonce: survey.nonce,
+                };
+                for pods in &survey.peer.pod_cidrs {
+                    self.sockets.send(&survey.peer, *pods, by, message);
+                }
+            }
+        }
+    }
+
+    fn handle(&mut self, message: Message, from: IpAddr) -> Option<()> {
+        let (name, pods) = self.senders.get(&from)?;
+        let survey = self.surveys.get_mut(name)?;
+        if message.kind == ANSWER {
+            survey.answer(message.nonce, message.option.into(), from.is_ipv4());
+            return Some(());
+        }
+        survey.heard(Instant::now());
+        // Behind NAT the probe does not tell which address leads back: each gets the answer.
+        for by in &survey.peer.candidates {
+            if Message::kind_of(by.path) == message.kind {
+                let answer = Message {
+                    kind: ANSWER,
+                    ..message
+                };
+                self.sockets
+                    .send(&survey.peer, *pods, Candidate { mtu: 0, ..*by }, answer);
+            }
+        }
+        Some(())
+    }
+}
+
+/// Probes the targets for ever, unless its port cannot be opened. What it finds is saved in `checkpoint` too.
+pub(super) async fn run(
+    mut targets: watch::Receiver<Targets>,
+    findings: &watch::Sender<Findings>,
+    checkpoint: &Checkpoint,
+) -> Result<(), NetworkError> {
+    let (mut prober, mut tick) = (Prober::default(), Instant::now());
+    loop {
+        tokio::select! {
+            Ok(()) = targets.changed() => {
+                let Targets { own, peers } = targets.borrow_and_update().clone();
+                if own != prober.sockets.own {
+                    prober.sockets = Sockets::default();
+                    let opened = Sockets::open(&own).await;
+                    prober.sockets = opened.map_err(|source| NetworkError::ProbePort { port: PORT, source })?;
+                }
+                prober.retarget(peers, &findings.borrow(), Instant::now());
+                if prober.surveys.is_empty() && !own.is_empty() {
+                    record(&prober, findings, checkpoint).await;
+                }
+            }
+            received = prober.sockets.receive() => {
+                received.and_then(|(message, from)| prober.handle(message, from));
+            }
+            () = sleep_until(tick), if !prober.surveys.is_empty() => {
+                let now = Instant::now();
+                tick = now + TIMEOUT;
+                prober.tick(now);
+                record(&prober, findings, checkpoint).await;
+            }
+        }
+    }
+}
+
+async fn record(prober: &Prober, findings: &watch::Sender<Findings>, checkpoint: &Checkpoint) {
+    let current = prober
+        .surveys
+        .iter()
+        .map(|(name, survey)| (name, &survey.finding));
+    if current.eq(findings.borrow().iter()) {
+        return;
+    }
+    let new: Findings = prober
+        .surveys
+        .iter()
+        .map(|(name, s)| (name.clone(), s.finding))
+        .collect();
+    let old = findings.send_replace(new.clone());
+    let mut has_moved = false;
+    for (node, Finding { path, mtu, .. }) in &new {
+        if let Some(path) = path
+            && old
+                .get(node)
+                .is_none_or(|old| (old.path, old.mtu) != (Some(*path), *mtu))
+        {
+            tracing::info!(node, ?path, mtu, "found the path to a node's pods");
+            has_moved = true;
+        }
+    }
+    if has_moved {
+        let checkpoint = checkpoint.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || checkpoint.save(&new)).await {
+            tracing::warn!(%error, "failed to save the paths to other nodes");
+        }
+    }
+}

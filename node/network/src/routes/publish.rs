@@ -1,0 +1,205 @@
+//! What a node tells others in its Node object: annotations for their agents, and a condition for people.
+//!
+//! Each is a patch of its own keys, so the heartbeat's conditions are never touched.
+
+use std::net::{IpAddr, SocketAddr};
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, Patch, PatchParams};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::{Duration, sleep, timeout};
+
+use super::nodes::one_per_family;
+use super::plan::{Findings, Path, Peer, State};
+use super::{probe, vxlan, wireguard};
+
+const BACKEND: &str = "xebec.io/network-backend";
+const PROBES: &str = "xebec.io/network-probes";
+const ADDRESSES: &str = "xebec.io/network-addresses";
+const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
+const CONDITION: &str = "PodNetworkDegraded";
+/// How many nodes the condition names.
+const MAX_NAMED: usize = 5;
+/// The shortest time between two writes.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What other agents need to know.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Annotations {
+    /// An agent of 0.2 has none.
+    pub(super) backend: Option<String>,
+    pub(super) answers_probes: bool,
+    /// Those of `--network-interface`.
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) public_key: Option<String>,
+}
+
+impl Annotations {
+    /// A malformed value counts as none.
+    pub(super) fn of(node: &Node) -> Annotations {
+        let get = |key| node.metadata.annotations.as_ref()?.get(key);
+        let addresses = get(ADDRESSES).into_iter().flat_map(|all| all.split(','));
+        Annotations {
+            backend: get(BACKEND).cloned(),
+            answers_probes: get(PROBES).is_some_and(|value| value == "true"),
+            addresses: one_per_family(addresses.filter_map(|a| a.parse().ok()), |ip| *ip),
+            public_key: get(PUBLIC_KEY)
+                .filter(|key| wireguard::is_key(key))
+                .cloned(),
+        }
+    }
+
+    pub(super) fn patch(&self) -> Value {
+        let addresses: Vec<_> = self.addresses.iter().map(IpAddr::to_string).collect();
+        json!({"metadata": {"annotations": {
+            BACKEND: self.backend,
+            PROBES: self.answers_probes.then_some("true"),
+            ADDRESSES: (!addresses.is_empty()).then(|| addresses.join(",")),
+            PUBLIC_KEY: self.public_key,
+        }}})
+    }
+}
+
+/// This node's part of its object.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Published {
+    pub(super) annotations: Annotations,
+    /// The message of the condition while it is true.
+    pub(super) broken: Option<String>,
+    /// Whether every path has a verdict. Until then, as after a restart, the condition is not taken back.
+    pub(super) is_settled: bool,
+}
+
+impl Published {
+    pub(super) fn of(node: &Node) -> Published {
+        let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
+        let mut conditions = conditions.into_iter().flatten();
+        let condition = conditions.find(|c| c.type_ == CONDITION && c.status == "True");
+        Published {
+            annotations: Annotations::of(node),
+            broken: condition.map(|c| c.message.clone().unwrap_or_default()),
+            is_settled: true,
+        }
+    }
+
+    fn condition_patch(&self, stored: &Published) -> Option<Value> {
+        let (status, reason, message) = match &self.broken {
+            _ if self.broken == stored.broken => return None,
+            Some(message) => ("True", "PeerUnreachable", message.as_str()),
+            None if self.is_settled => (
+                "False",
+                "PeersReachable",
+                "no path to a Ready node is broken",
+            ),
+            None => return None,
+        };
+        let now = Time(Timestamp::now());
+        let mut condition = json!({
+            "type": CONDITION, "status": status, "reason": reason, "message": message, "lastHeartbeatTime": now,
+        });
+        if self.broken.is_some() != stored.broken.is_some() {
+            condition["lastTransitionTime"] = json!(now);
+        }
+        Some(json!({"status": {"conditions": [condition]}}))
+    }
+}
+
+/// Names the Ready nodes that answer on no path, with what was tried. A node that is down has a condition of its own.
+pub(super) fn broken_paths(peers: &[Peer], findings: &Findings) -> Option<String> {
+    let is_broken = |peer: &&Peer| {
+        let finding = findings.get(&peer.name);
+        peer.is_ready && peer.is_probed && finding.is_some_and(|f| f.state == State::Broken)
+    };
+    let broken: Vec<_> = peers.iter().filter(is_broken).collect();
+    let named = broken.iter().take(MAX_NAMED).map(|peer| {
+        let tried = peer.candidates.iter().map(|c| describe(c.path, peer));
+        let tried = tried.collect::<Vec<_>>().join(" or ");
+        format!("node {} does not answer by {tried}", peer.name)
+    });
+    let mut parts: Vec<_> = named.collect();
+    if broken.len() > MAX_NAMED {
+        parts.push(format!("nor do {} more", broken.len() - MAX_NAMED));
+    }
+    let (text, port) = (parts.join("; "), probe::PORT);
+    (!broken.is_empty()).then(|| {
+        format!("{text}. Let firewalls pass these, and UDP port {port} between addresses of the pod network")
+    })
+}
+
+fn describe(path: Path, peer: &Peer) -> String {
+    match path {
+        Path::Direct => "a plain route".to_owned(),
+        Path::Vxlan(ip) => format!("VXLAN (UDP {})", SocketAddr::new(ip, vxlan::PORT)),
+        Path::WireGuard => {
+            let all = peer.endpoints.iter();
+            let all = all.map(|ip| SocketAddr::new(*ip, wireguard::PORT).to_string());
+            format!("WireGuard (UDP {})", all.collect::<Vec<_>>().join(", "))
+        }
+    }
+}
+
+/// Makes the node's object say what `desired` has, for ever.
+pub(crate) async fn publish(
+    client: kube::Client,
+    name: &str,
+    mut desired: watch::Receiver<Option<Published>>,
+    mut stored: watch::Receiver<Option<Published>>,
+) {
+    let nodes = Api::<Node>::all(client);
+    let mut pause = MIN_INTERVAL;
+    loop {
+        let own = desired.borrow_and_update().clone();
+        let both = own.zip(stored.borrow_and_update().clone());
+        if let Some((own, found)) = both {
+            let outcome = timeout(REQUEST_TIMEOUT, write(&nodes, name, &own, &found)).await;
+            if !matches!(outcome, Ok(Ok(_))) {
+                tracing::warn!(
+                    ?outcome,
+                    "failed to update the Node's network annotations or condition; retrying"
+                );
+                sleep(pause).await;
+                pause = REQUEST_TIMEOUT.min(pause * 2);
+                continue;
+            }
+            pause = MIN_INTERVAL;
+            if matches!(outcome, Ok(Ok(true))) {
+                sleep(pause).await;
+            }
+        }
+        tokio::select! {
+            Ok(()) = desired.changed() => {}
+            Ok(()) = stored.changed() => {}
+            else => return,
+        }
+    }
+}
+
+/// Says whether something differed.
+async fn write(
+    nodes: &Api<Node>,
+    name: &str,
+    own: &Published,
+    stored: &Published,
+) -> kube::Result<bool> {
+    let params = PatchParams::default();
+    let (differ, condition) = (
+        own.annotations != stored.annotations,
+        own.condition_patch(stored),
+    );
+    if differ {
+        let patch = Patch::Merge(own.annotations.patch());
+        nodes.patch(name, &params, &patch).await?;
+    }
+    if let Some(patch) = &condition {
+        nodes
+            .patch_status(name, &params, &Patch::Strategic(patch))
+            .await?;
+    }
+    Ok(differ || condition.is_some())
+}

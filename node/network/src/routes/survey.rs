@@ -1,0 +1,176 @@
+//! Finds the best path to one node that works, then its MTU, and then checks it now and then.
+//!
+//! A probe is answered by the kind of path that it came by, whatever the routes say. So the two nodes see the same, and reach the same
+//! verdict without agreeing on it. Pure: it must not know packets.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::plan::{Candidate, Finding, Path, Peer, State};
+
+/// How long an answer is awaited.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a probe is sent before it counts as lost.
+const ATTEMPTS: u8 = 3;
+/// A node that is silent for longer is not merely restarting.
+const BROKEN_AFTER: Duration = Duration::from_secs(15);
+/// After this many checks, a better path or a larger MTU is looked for again.
+const CHECKS_PER_SURVEY: u8 = 30;
+/// MTUs that networks have: jumbo frames of clouds, Ethernet, PPPoE, and the usual tunnels.
+const MTUS: [u32; 14] = [
+    9000, 8896, 1500, 1492, 1480, 1460, 1450, 1440, 1420, 1400, 1380, 1350, 1300, 1280,
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Small probes on every path.
+    Paths,
+    /// Probes of every size on the best.
+    Sizes,
+    /// One probe of the largest size that worked.
+    Check,
+}
+
+/// What is known of one node, and what is being tried.
+#[derive(Debug)]
+pub(super) struct Survey {
+    pub(super) peer: Peer,
+    pub(super) finding: Finding,
+    pub(super) due: Instant,
+    /// Tells answers to these probes from older and from forged ones.
+    pub(super) nonce: u64,
+    phase: Phase,
+    /// The probes of this phase, the best first. An MTU of 0 is a probe without padding.
+    options: Vec<Candidate>,
+    /// Positions in `options`, and whether by IPv4.
+    answered: BTreeSet<(usize, bool)>,
+    attempts: u8,
+    checks: u8,
+    silent_since: Option<Instant>,
+}
+
+impl Survey {
+    pub(super) fn new(peer: Peer, finding: Finding, now: Instant) -> Survey {
+        let mut survey = Survey {
+            peer,
+            finding,
+            due: now,
+            nonce: 0,
+            phase: Phase::Paths,
+            options: Vec::new(),
+            answered: BTreeSet::new(),
+            attempts: 0,
+            checks: 0,
+            silent_since: None,
+        };
+        survey.try_paths(now);
+        survey
+    }
+
+    /// The probes to send now that it is due. `period` is the time between two checks; `nonce` is for a new phase.
+    pub(super) fn advance(&mut self, now: Instant, period: Duration, nonce: u64) -> &[Candidate] {
+        if self.attempts == ATTEMPTS || self.works(0) {
+            self.conclude(now, period);
+            if self.due > now {
+                return &[];
+            }
+        }
+        if self.attempts == 0 {
+            self.nonce = nonce;
+            self.answered.clear();
+        }
+        self.attempts += 1;
+        self.due = now + TIMEOUT;
+        &self.options
+    }
+
+    pub(super) fn answer(&mut self, nonce: u64, option: usize, is_ipv4: bool) {
+        if nonce == self.nonce && self.attempts > 0 && option < self.options.len() {
+            self.answered.insert((option, is_ipv4));
+        }
+    }
+
+    /// A silent node has spoken: it is asked again at once.
+    pub(super) fn heard(&mut self, now: Instant) {
+        if self.silent_since.is_some() && self.attempts == 0 {
+            self.due = self.due.min(now);
+        }
+    }
+
+    /// A path must carry every family.
+    fn works(&self, option: usize) -> bool {
+        let mut families = self.peer.pod_cidrs.iter().map(|cidr| cidr.addr().is_ipv4());
+        families.all(|is_ipv4| self.answered.contains(&(option, is_ipv4)))
+    }
+
+    fn conclude(&mut self, now: Instant, period: Duration) {
+        let best = (0..self.options.len()).find(|option| self.works(*option));
+        match (
+            self.phase,
+            best.map(|option| (option, self.options[option])),
+        ) {
+            (Phase::Paths, Some((option, Candidate { path, .. }))) => {
+                if self.finding.path != Some(path) {
+                    self.finding.mtu = None;
+                }
+                (self.finding.path, self.finding.state) = (Some(path), State::Working);
+                self.silent_since = None;
+                self.begin(
+                    Phase::Sizes,
+                    sizes(path, self.peer.candidates[option].mtu),
+                    now,
+                );
+            }
+            // The route stays as it is: only the other agent may be down.
+            (Phase::Paths, None) => {
+                let silent = now - *self.silent_since.get_or_insert(now);
+                let is_broken = silent >= BROKEN_AFTER || self.finding.state == State::Broken;
+                self.finding.state = if is_broken {
+                    State::Broken
+                } else {
+                    State::Silent
+                };
+                self.try_paths(now + silent.clamp(TIMEOUT, period.max(TIMEOUT)));
+            }
+            (Phase::Sizes, Some((option, found))) => {
+                // Where only the small probe came through, the least size is the best guess.
+                let size = self.options[option.min(self.options.len() - 2)].mtu;
+                self.finding.mtu = (option > 0).then_some(size);
+                self.checks = 0;
+                self.begin(Phase::Check, vec![found], now + period);
+            }
+            (Phase::Check, Some((_, found))) if self.checks < CHECKS_PER_SURVEY => {
+                let first = self.peer.candidates.first();
+                self.checks += u8::from(first != Some(&found));
+                self.begin(Phase::Check, vec![found], now + period);
+            }
+            (Phase::Sizes | Phase::Check, _) => self.try_paths(now),
+        }
+    }
+
+    fn try_paths(&mut self, due: Instant) {
+        let small = self
+            .peer
+            .candidates
+            .iter()
+            .map(|c| Candidate { mtu: 0, ..*c });
+        self.begin(Phase::Paths, small.collect(), due);
+    }
+
+    fn begin(&mut self, phase: Phase, options: Vec<Candidate>, due: Instant) {
+        (self.phase, self.options, self.due, self.attempts) = (phase, options, due, 0);
+        self.answered.clear();
+    }
+}
+
+/// From what the link carries down to a probe without padding.
+fn sizes(path: Path, largest: u32) -> Vec<Candidate> {
+    let smaller = MTUS
+        .iter()
+        .map(|mtu| mtu - path.overhead())
+        .filter(|mtu| *mtu < largest);
+    let all = [largest].into_iter().chain(smaller).chain([0]);
+    all.map(|mtu| Candidate { path, mtu }).collect()
+}

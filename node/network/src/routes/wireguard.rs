@@ -1,0 +1,203 @@
+//! The WireGuard device: this node's key, and a peer for each other node, set by the program `wg`.
+//!
+//! An endpoint that has a recent handshake is left alone: the kernel learns where a node behind NAT is from its packets. It must not
+//! know routes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, SystemTime};
+
+use ipnet::IpNet;
+use rtnetlink::LinkWireguard;
+use tokio::process::Command;
+use tokio::time::Instant;
+
+use super::device::Device;
+use super::plan::Peer;
+use crate::error::NetworkError;
+use crate::kernel::program::{complaint, feed};
+
+pub(super) const DEVICE: &str = "xebec-wg";
+/// The UDP port that all nodes listen on.
+pub(super) const PORT: u16 = 51820;
+/// IPv6, UDP and WireGuard headers, in bytes: an endpoint may change its family.
+pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
+/// How long an endpoint is tried before the node's next address. The kernel repeats a handshake every 5 s.
+pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(12);
+/// Keeps the mapping of a NAT, and lets the node behind it speak first.
+const KEEPALIVE_SECONDS: &str = "25";
+/// A session ends after this many seconds without a handshake.
+const SESSION_SECONDS: u64 = 180;
+
+/// Whether it is 32 bytes in canonical base64. Nothing else gets into a configuration.
+pub(super) fn is_key(text: &str) -> bool {
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+    matches!(text.as_bytes(), [body @ .., last, b'=']
+        if body.len() == 42 && body.iter().all(is_base64) && b"AEIMQUYcgkosw048".contains(last))
+}
+
+/// The device of the node whose pods have the networks `own`.
+pub(super) fn desired(own: &[IpNet], mtu: u32) -> Device<'_> {
+    let request = LinkWireguard::new(DEVICE).build();
+    Device {
+        name: DEVICE,
+        module: "wireguard",
+        request,
+        mac: None,
+        mtu,
+        own,
+    }
+}
+
+async fn wg(arguments: &[&str], input: &str) -> Result<String, NetworkError> {
+    let program = node_io::find_program("wg").ok_or(NetworkError::NotInstalled {
+        program: "wg",
+        package: "wireguard-tools",
+    })?;
+    let mut command = Command::new(program);
+    let fed = feed(command.args(arguments).stdout(Stdio::piped()), input).await;
+    let (_, output) = fed.map_err(|error| NetworkError::WireGuard(error.to_string()))?;
+    if !output.status.success() {
+        return Err(NetworkError::WireGuard(complaint(&output)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// This node's side.
+pub(super) struct WireGuard {
+    private_key: String,
+    pub(super) public_key: String,
+    /// When endpoints without a handshake were last changed.
+    rotated: Instant,
+}
+
+impl WireGuard {
+    /// Reads the private key, or makes one. A lost key costs nothing: the other nodes follow the annotation.
+    pub(super) async fn open(agent_dir: &Path) -> Result<WireGuard, NetworkError> {
+        let path = agent_dir.join("network/wireguard.key");
+        let mut private_key = std::fs::read_to_string(&path)
+            .unwrap_or_default()
+            .trim()
+            .to_owned();
+        if !is_key(&private_key) {
+            private_key = wg(&["genkey"], "").await?;
+            let written = atomic_file::write_private(&path, private_key.as_bytes());
+            written.map_err(|error| NetworkError::File {
+                action: "cannot write",
+                path,
+                source: error.source,
+            })?;
+        }
+        let public_key = wg(&["pubkey"], &private_key).await?;
+        Ok(WireGuard {
+            private_key,
+            public_key,
+            rotated: Instant::now(),
+        })
+    }
+
+    /// Changes what differs; other peers are removed if `prune`. Says whether a handshake is awaited.
+    pub(super) async fn set_peers(
+        &mut self,
+        peers: &[Peer],
+        prune: bool,
+    ) -> Result<bool, NetworkError> {
+        let dump = wg(&["show", DEVICE, "dump"], "").await?;
+        let mut lines = dump
+            .lines()
+            .map(|line| line.split('\t').collect::<Vec<_>>());
+        let (interface, mut text) = (lines.next().unwrap_or_default(), String::new());
+        if interface.get(1..3) != Some(&[self.public_key.as_str(), &PORT.to_string()]) {
+            text = format!(
+                "[Interface]\nPrivateKey={}\nListenPort={PORT}\n",
+                self.private_key
+            );
+        }
+        let found: BTreeMap<_, _> = lines.filter_map(Found::parse).collect();
+        let rotate = self.rotated.elapsed() >= ENDPOINT_TIMEOUT;
+        if rotate {
+            self.rotated = Instant::now();
+        }
+        let (mut keys, mut awaits_handshake) = (BTreeSet::from([self.public_key.as_str()]), false);
+        for peer in peers {
+            // Of two nodes with one key only the first is reached; the other shows as broken.
+            let Some(key) = peer.public_key.as_deref().filter(|key| keys.insert(key)) else {
+                continue;
+            };
+            let found = found.get(key);
+            awaits_handshake |= found.is_none_or(|found| !found.has_session);
+            if prune || found.is_none() {
+                text.extend(section(key, peer, found, rotate));
+            }
+        }
+        for stale in found.keys().filter(|key| prune && !keys.contains(*key)) {
+            wg(&["set", DEVICE, "peer", stale, "remove"], "").await?;
+        }
+        if !text.is_empty() {
+            wg(&["addconf", DEVICE, "/dev/stdin"], &text).await?;
+        }
+        Ok(awaits_handshake)
+    }
+}
+
+/// A peer as the kernel has it.
+struct Found {
+    endpoint: Option<SocketAddr>,
+    allowed: BTreeSet<IpNet>,
+    has_session: bool,
+    has_keepalive: bool,
+}
+
+impl Found {
+    fn parse(fields: Vec<&str>) -> Option<(&str, Found)> {
+        let [key, _, endpoint, allowed, handshake, _, _, keepalive] = fields[..] else {
+            return None;
+        };
+        let now = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs();
+        let found = Found {
+            endpoint: endpoint.parse().ok(),
+            allowed: allowed
+                .split(',')
+                .filter_map(|cidr| cidr.parse().ok())
+                .collect(),
+            has_session: handshake
+                .parse()
+                .is_ok_and(|at| now.abs_diff(at) < SESSION_SECONDS),
+            has_keepalive: keepalive == KEEPALIVE_SECONDS,
+        };
+        Some((key, found))
+    }
+}
+
+/// The configuration of a peer, unless the kernel has it already.
+fn section(key: &str, peer: &Peer, found: Option<&Found>, rotate: bool) -> Option<String> {
+    let current = found.and_then(|found| found.endpoint);
+    let stays = current.is_some() && (!rotate || found.is_some_and(|found| found.has_session));
+    let all = peer.endpoints.iter().map(|ip| SocketAddr::new(*ip, PORT));
+    let mut after_current = all
+        .clone()
+        .skip_while(|endpoint| Some(*endpoint) != current)
+        .skip(1)
+        .chain(all);
+    let endpoint = after_current
+        .next()
+        .filter(|next| !stays && Some(*next) != current);
+    let allowed: BTreeSet<_> = peer.pod_cidrs.iter().copied().collect();
+    if endpoint.is_none()
+        && found.is_some_and(|found| found.has_keepalive && found.allowed == allowed)
+    {
+        return None;
+    }
+    let mut text = format!("[Peer]\nPublicKey={key}\nPersistentKeepalive={KEEPALIVE_SECONDS}\n");
+    for cidr in allowed {
+        let _ = writeln!(text, "AllowedIPs={cidr}");
+    }
+    text.extend(endpoint.map(|endpoint| format!("Endpoint={endpoint}\n")));
+    Some(text)
+}

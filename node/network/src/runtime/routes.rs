@@ -1,0 +1,34 @@
+//! The tasks that follow the other nodes and keep routes to their pods.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::{KERNEL_FIX, Shared, TaskResult};
+use crate::routes::{self, Outputs, RoutesConfig};
+
+const PEERS_FIX: &str =
+    "add a route to it, or correct its --node-ip or the cluster's --network-backend";
+
+impl Shared {
+    pub(super) async fn watch_nodes(self: Arc<Self>) -> TaskResult {
+        let (client, name) = (&self.network.client, &self.network.config.node_name);
+        let (stored, seen) = watch::channel(None);
+        tokio::join!(
+            routes::watch_nodes(client.clone(), name, &self.nodes, &stored),
+            routes::publish(client.clone(), name, self.published.subscribe(), seen),
+        );
+        Ok(())
+    }
+
+    /// Runs beside another CNI provider too, to remove what an earlier backend has left.
+    pub(super) async fn routes(self: Arc<Self>) -> TaskResult {
+        let outputs = Outputs {
+            check: self.check("routes", KERNEL_FIX),
+            peers: self.check("peer-routes", PEERS_FIX),
+            published: self.published.clone(),
+        };
+        let config = RoutesConfig::from(&self.network.config);
+        Ok(routes::run(&config, self.nodes.subscribe(), &self.saved_nodes, &outputs).await?)
+    }
+}
