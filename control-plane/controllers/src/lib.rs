@@ -17,6 +17,7 @@ mod disruption;
 mod error;
 mod garbage_collector;
 mod job;
+mod load_balancer;
 mod names;
 mod namespace;
 mod node_ipam;

@@ -111,6 +111,10 @@ pub struct Options {
     /// Size of a node's block in bits, for IPv4 and IPv6.
     pub node_cidr_mask_ipv4: u8,
     pub node_cidr_mask_ipv6: u8,
+    /// Whether Services of type LoadBalancer get addresses. If not, those that have got some lose them.
+    pub service_lb: bool,
+    /// Their addresses. Empty: those of the nodes.
+    pub load_balancer_pool: Vec<std::ops::RangeInclusive<IpAddr>>,
     /// The CA that pods use to verify the API server, published as `kube-root-ca.crt`.
     pub root_ca_pem: String,
     /// None: certificate requests are approved but not signed.
@@ -138,6 +142,8 @@ impl Default for Options {
             cluster_cidrs: Vec::new(),
             node_cidr_mask_ipv4: 24,
             node_cidr_mask_ipv6: 64,
+            service_lb: true,
+            load_balancer_pool: Vec::new(),
             root_ca_pem: String::new(),
             signing_authority: None,
             sign_account_token: None,

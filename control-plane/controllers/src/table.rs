@@ -202,6 +202,12 @@ pub(crate) const ROWS: &[Row] = &[
         5,
         crate::autoscaling::start,
     ),
+    row(
+        "service-lb-controller",
+        "service-controller",
+        1,
+        crate::load_balancer::start,
+    ),
     row("ttl-controller", "ttl-controller", 2, crate::ttl::start),
     row(
         "persistentvolume-attach-detach-controller",

@@ -108,6 +108,7 @@ impl Cluster {
             settings: Settings {
                 advertise_address: "127.0.0.1:6443".parse().expect("an address"),
                 service_cidr: ([10, 43, 0, 0].into(), 16),
+                service_ranges: Default::default(),
                 version: "v1.36.0".into(),
                 commit: String::new(),
             },
@@ -200,8 +201,18 @@ impl Cluster {
     }
 
     pub async fn merge<K: Kind>(&self, namespace: &str, name: &str, patch: Value) {
+        self.merge_into::<K>(namespace, name, "", patch).await;
+    }
+
+    pub async fn merge_into<K: Kind>(
+        &self,
+        namespace: &str,
+        name: &str,
+        subresource: &str,
+        patch: Value,
+    ) {
         self.client
-            .patch::<K>(Some(namespace), name, "", &Patch::Merge(patch))
+            .patch::<K>(Some(namespace), name, subresource, &Patch::Merge(patch))
             .await
             .expect("patched");
     }

@@ -9,6 +9,7 @@ mod binding;
 mod certificates;
 mod fixture;
 mod garbage;
+mod load_balancers;
 mod nodes;
 mod orphans;
 mod quotas;

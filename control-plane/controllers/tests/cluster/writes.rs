@@ -62,6 +62,7 @@ replication-controller update replicationcontrollers/status
 root-ca-cert-publisher create,update configmaps
 service-account-controller create serviceaccounts
 service-cidrs-controller patch servicecidrs,servicecidrs/status
+service-controller patch services/status
 statefulset-controller create,delete,patch,update controllerrevisions,pods
 statefulset-controller create,update persistentvolumeclaims
 statefulset-controller update statefulsets/status

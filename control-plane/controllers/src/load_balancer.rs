@@ -1,0 +1,283 @@
+//! Gives Services of type LoadBalancer their addresses: the nodes' own, or one of a pool, which a node then announces.
+//!
+//! Services compete for ports and addresses, so all are decided together, under one key. A Service that another controller serves is
+//! left to it, and so are all others without a class: two default controllers would overwrite each other.
+//!
+//! Upstream: `staging/src/k8s.io/cloud-provider/controllers/service`.
+
+mod assign;
+mod inputs;
+mod status;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Controller, Queue};
+use crate::error::Outcome;
+use crate::support::Meta;
+use assign::Supply;
+use status::{Desired, Owner};
+
+const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
+/// How often a Service gets addresses again that somebody has removed.
+const MAX_REWRITES: u32 = 2;
+
+pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
+    let services = context.informer::<Service>();
+    let (nodes, slices) = (
+        context.informer::<Node>(),
+        context.informer::<EndpointSlice>(),
+    );
+    let queue = queue.clone();
+    let wake = move || queue.add(ObjectKey::new("", "all"));
+    let on_service = wake.clone();
+    services.on_change(move |change| {
+        if is_concerned(change.object()) {
+            on_service();
+        }
+    });
+    let on_node = wake.clone();
+    nodes.on_change(move |change| match change {
+        Change::Applied {
+            old: Some(old),
+            new,
+        } if inputs::serving_addresses(old) == inputs::serving_addresses(new) => {}
+        _ => on_node(),
+    });
+    let known = services.clone();
+    slices.on_change(move |change| {
+        let slice = change.object();
+        let name = slice.labels().get(inputs::SERVICE_NAME);
+        let service = name.and_then(|name| known.get(&ObjectKey::new(slice.namespace(), name)));
+        if service.is_some_and(|service| is_concerned(&service) && inputs::is_local(&service)) {
+            wake();
+        }
+    });
+    Arc::new(LoadBalancers {
+        context: context.clone(),
+        services,
+        nodes,
+        slices,
+        written: Mutex::default(),
+        rewrites: Mutex::default(),
+    })
+}
+
+fn is_concerned(service: &Service) -> bool {
+    status::is_load_balancer(service) || status::condition(service).is_some()
+}
+
+fn revision(service: &Service) -> Option<u64> {
+    service.metadata.resource_version.as_ref()?.parse().ok()
+}
+
+struct LoadBalancers {
+    context: Context,
+    services: Informer<Service>,
+    nodes: Informer<Node>,
+    slices: Informer<EndpointSlice>,
+    /// Own writes that the informer may not have yet, by uid: without them an address would seem free.
+    written: Mutex<HashMap<String, Arc<Service>>>,
+    /// By uid.
+    rewrites: Mutex<HashMap<String, u32>>,
+}
+
+#[async_trait]
+impl Controller for LoadBalancers {
+    async fn reconcile(&self, _: &ObjectKey) -> Outcome {
+        let services = self.current();
+        let mut outcome = Ok(());
+        for (service, desired) in self.decide(&services) {
+            // One Service whose write is rejected must not hold up the others.
+            let written = match desired {
+                Some(desired) => self.serve(service, &desired).await,
+                None => self.release(service).await,
+            };
+            outcome = outcome.and(written);
+        }
+        outcome
+    }
+}
+
+impl LoadBalancers {
+    /// Oldest first.
+    fn current(&self) -> Vec<Arc<Service>> {
+        let mut all = self.services.list();
+        all.retain(|service| is_concerned(service));
+        let mut written = self.written.lock();
+        let mut before = std::mem::take(&mut *written);
+        for service in &mut all {
+            if let Some((uid, own)) = before.remove_entry(service.uid())
+                && revision(&own) > revision(service)
+            {
+                written.insert(uid, own.clone());
+                *service = own;
+            }
+        }
+        self.rewrites
+            .lock()
+            .retain(|uid, _| all.iter().any(|service| service.uid() == uid));
+        all.sort_by_cached_key(|service| {
+            (
+                service.metadata.creation_timestamp.clone(),
+                service.uid().to_owned(),
+            )
+        });
+        all
+    }
+
+    /// The status of each Service; none for those that are not ours.
+    fn decide<'a>(&self, services: &'a [Arc<Service>]) -> Vec<(&'a Arc<Service>, Option<Desired>)> {
+        let mut foreign = services
+            .iter()
+            .filter(|service| status::owner(service) == Owner::Other);
+        let mut supply = self.supply();
+        let other_default = foreign.find(|service| status::class(service).is_none());
+        let (mut decided, mut ours) = (Vec::new(), Vec::new());
+        for service in services {
+            let is_unclaimed = status::class(service).is_none() && !status::has_ingress(service);
+            match (status::owner(service), other_default) {
+                _ if !self.context.options.service_lb => decided.push((service, None)),
+                (Owner::Nobody | Owner::Other, _) => {
+                    supply.in_use.extend(status::addresses(service));
+                    decided.push((service, None));
+                }
+                (_, Some(example)) if is_unclaimed => {
+                    decided.push((service, Some(Desired::left_to_other(example))))
+                }
+                (Owner::Cleared, _) if self.may_rewrite(service) => ours.push(service),
+                (Owner::Cleared | Owner::Contested, _) => {
+                    decided.push((service, Some(Desired::contested())))
+                }
+                (Owner::Us, _) => ours.push(service),
+            }
+        }
+        let request = |service: &&Arc<Service>| {
+            inputs::request(service, || {
+                self.slices_of(service.namespace(), service.name())
+            })
+        };
+        let results = assign::assign(&ours.iter().map(request).collect::<Vec<_>>(), &supply);
+        let desired = results.into_iter().map(|result| Some(Desired::of(result)));
+        decided.extend(ours.into_iter().zip(desired));
+        decided
+    }
+
+    fn may_rewrite(&self, service: &Service) -> bool {
+        let mut rewrites = self.rewrites.lock();
+        let count = rewrites.entry(service.uid().to_owned()).or_default();
+        *count += 1;
+        *count <= MAX_REWRITES
+    }
+
+    fn supply(&self) -> Supply {
+        let nodes = self.nodes.list();
+        let serving =
+            |node: &Arc<Node>| Some((node.name().to_owned(), inputs::serving_addresses(node)?));
+        Supply {
+            pool: self.context.options.load_balancer_pool.clone(),
+            nodes: nodes.iter().filter_map(serving).collect(),
+            in_use: nodes
+                .iter()
+                .flat_map(|node| inputs::node_addresses(node, "InternalIP"))
+                .collect(),
+            reserved_ports: inputs::reserved_ports(
+                &nodes,
+                &self.slices_of("default", "kubernetes"),
+            ),
+        }
+    }
+
+    fn slices_of(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+        let mut slices = self.slices.list_namespace(namespace);
+        slices.retain(|slice| {
+            slice
+                .labels()
+                .get(inputs::SERVICE_NAME)
+                .is_some_and(|name| name == service)
+        });
+        slices
+    }
+
+    /// The finalizer comes after the condition and goes before it: the condition says that it is ours, and not a cloud's.
+    async fn serve(&self, service: &Arc<Service>, desired: &Desired) -> Outcome {
+        let mut service = service.clone();
+        if let Some(status) = desired.patch(&service, self.context.now()) {
+            let was_served = status::condition(&service).is_some_and(|c| c.status == "True");
+            if was_served && desired.addresses.is_empty() {
+                service = self.set_finalizer(&service, false).await?;
+            }
+            service = self
+                .patch_status(&service, json!({"status": status}))
+                .await?;
+            let (kind, reason) = match desired.addresses.is_empty() {
+                true => (EventType::Warning, desired.reason),
+                false => (EventType::Normal, "EnsuredLoadBalancer"),
+            };
+            self.context
+                .recorder
+                .record(&service, kind, reason, desired.message.clone());
+        }
+        if !desired.addresses.is_empty() {
+            self.set_finalizer(&service, true).await?;
+        }
+        Ok(())
+    }
+
+    async fn release(&self, service: &Arc<Service>) -> Outcome {
+        let Some(condition) = status::condition(service) else {
+            return Ok(());
+        };
+        let mut service = service.clone();
+        if condition.status == "True" {
+            service = self.set_finalizer(&service, false).await?;
+        }
+        let status = json!({"status": status::release(&service)});
+        self.patch_status(&service, status).await.map(drop)
+    }
+
+    async fn set_finalizer(&self, service: &Arc<Service>, present: bool) -> Outcome<Arc<Service>> {
+        if service.has_finalizer(FINALIZER) == present {
+            return Ok(service.clone());
+        }
+        let field = if present {
+            "finalizers"
+        } else {
+            "$deleteFromPrimitiveList/finalizers"
+        };
+        // Kubernetes' role for this controller allows only the status, which takes metadata too.
+        self.patch_status(service, json!({"metadata": {field: [FINALIZER]}}))
+            .await
+    }
+
+    /// Fails if the Service has changed since it was read.
+    async fn patch_status(
+        &self,
+        service: &Arc<Service>,
+        mut patch: Value,
+    ) -> Outcome<Arc<Service>> {
+        patch["metadata"]["resourceVersion"] = json!(service.metadata.resource_version);
+        let (client, patch) = (&self.context.client, Patch::Strategic(patch));
+        match client
+            .patch::<Service>(Some(service.namespace()), service.name(), "status", &patch)
+            .await
+        {
+            Ok(new) => {
+                let new = Arc::new(new);
+                self.written
+                    .lock()
+                    .insert(new.uid().to_owned(), new.clone());
+                Ok(new)
+            }
+            Err(status) if is_not_found(&status) => Ok(service.clone()),
+            Err(status) => Err(status.into()),
+        }
+    }
+}

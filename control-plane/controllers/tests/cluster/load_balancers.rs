@@ -1,0 +1,103 @@
+//! Services of type LoadBalancer get addresses, give them back, and are left to other controllers.
+
+use crate::fixture::Cluster;
+use k8s_openapi::api::core::v1::Service;
+use serde_json::{Value, json};
+
+async fn with_pool(service_lb: bool) -> Cluster {
+    Cluster::start_with(|options| {
+        options.service_lb = service_lb;
+        options.load_balancer_pool = vec![[192, 0, 2, 1].into()..=[192, 0, 2, 2].into()];
+    })
+    .await
+}
+
+async fn create(cluster: &Cluster, name: &str, class: Option<&str>) {
+    let spec = json!({"type": "LoadBalancer", "loadBalancerClass": class, "ports": [{"port": 80}]});
+    cluster
+        .create_in::<Service>("default", json!({"metadata": {"name": name}, "spec": spec}))
+        .await;
+}
+
+/// Waits for `ADDRESS REASON FINALIZERS`.
+async fn shows(cluster: &Cluster, name: &str, expect: &str) {
+    let holds = |service: &Service| {
+        let status = json!(service.status);
+        let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
+        let (ip, reason) = (
+            &status["loadBalancer"]["ingress"][0]["ip"],
+            &status["conditions"][0]["reason"],
+        );
+        let finalizers = service.metadata.finalizers.as_ref().map_or(0, Vec::len);
+        format!("{} {} {finalizers}", text(ip), text(reason)) == expect
+    };
+    cluster.eventually::<Service>("default", name, holds).await;
+}
+
+async fn set_ingress(cluster: &Cluster, name: &str, ingress: Value) {
+    let patch = json!({"status": {"loadBalancer": {"ingress": ingress}}});
+    cluster
+        .merge_into::<Service>("default", name, "status", patch)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_address_that_is_given_back_goes_to_a_service_that_waits() {
+    let cluster = with_pool(true).await;
+    for (name, expect) in [
+        ("a", "192.0.2.1 PoolAddress 1"),
+        ("b", "192.0.2.2 PoolAddress 1"),
+        ("c", "- PoolExhausted 0"),
+    ] {
+        create(&cluster, name, None).await;
+        shows(&cluster, name, expect).await;
+    }
+    cluster.delete::<Service>("default", "a", None).await;
+    cluster.eventually_gone::<Service>("default", "a").await;
+    shows(&cluster, "c", "192.0.2.1 PoolAddress 1").await;
+    cluster
+        .merge::<Service>("default", "b", json!({"spec": {"type": "NodePort"}}))
+        .await;
+    shows(&cluster, "b", "- - 0").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_controller_is_not_fought() {
+    let cluster = with_pool(true).await;
+    create(&cluster, "classed", Some("example.com/other")).await;
+    create(&cluster, "taken", None).await;
+    shows(&cluster, "taken", "192.0.2.1 PoolAddress 1").await;
+    set_ingress(
+        &cluster,
+        "taken",
+        json!([{"ip": "192.0.2.1"}, {"ip": "198.51.100.1"}]),
+    )
+    .await;
+    shows(&cluster, "taken", "192.0.2.1 - 0").await;
+    create(&cluster, "later", None).await;
+    shows(&cluster, "later", "- OtherController 0").await;
+    create(&cluster, "ours", Some("xebec.io/servicelb")).await;
+    for _ in 0..3 {
+        shows(&cluster, "ours", "192.0.2.2 PoolAddress 1").await;
+        set_ingress(&cluster, "ours", Value::Null).await;
+    }
+    shows(&cluster, "ours", "- Contested 0").await;
+    shows(&cluster, "classed", "- - 0").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn turned_off_it_hands_its_services_back() {
+    let cluster = with_pool(false).await;
+    create(&cluster, "a", None).await;
+    let condition = json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress",
+        "message": "served at 192.0.2.1", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let patch = json!({"metadata": {"finalizers": ["service.kubernetes.io/load-balancer-cleanup"]},
+        "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
+    cluster
+        .merge_into::<Service>("default", "a", "status", patch)
+        .await;
+    shows(&cluster, "a", "- - 0").await;
+    cluster.stop().await;
+}
