@@ -6,9 +6,11 @@ pub mod certificate;
 mod etcd_file;
 mod etcd_flags;
 pub mod etcd_line;
+pub mod explain_connection;
 mod feature_gates;
 pub mod install;
 mod known_flags;
+pub mod network;
 pub mod node_agent;
 pub mod node_loss;
 mod parse;
@@ -97,6 +99,11 @@ pub enum Command {
     Certificate(certificate::CertificateArgs),
     /// Show the cluster at a glance: API, nodes, certificates, and all problems with their fixes.
     Status(StatusArgs),
+    /// Explain why NetworkPolicies allow or deny a connection.
+    ///
+    /// Names the policies that isolate each end, and how each of their rules matches. Reads the API and sends no packet. Exits with 1
+    /// if the connection is denied.
+    ExplainConnection(explain_connection::ExplainConnectionArgs),
     /// Remove the containers, mounts and network that a stopped server or agent has left running.
     Halt(install::HaltArgs),
     /// Print a shell completion script.
@@ -129,7 +136,7 @@ pub struct ServerArgs {
     /// YAML file with the same names as these flags, e.g. `https-port: 6443`. Command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address that the API listens on.
+    /// Address that the API listens on. With an IPv6 advertise address, 0.0.0.0 means both families, as `::` does.
     #[arg(
         long,
         value_name = "IP",
@@ -144,9 +151,10 @@ pub struct ServerArgs {
     /// Name of the Node object [default: the hostname].
     #[arg(long, value_name = "NAME", value_parser = host_name, help_heading = "Node")]
     pub node_name: Option<String>,
-    /// Address of the node, its InternalIP [default: the advertise address].
-    #[arg(long, value_name = "IP", help_heading = "Node")]
-    pub node_ip: Option<IpAddr>,
+    /// Address of the node, its InternalIP; one of each family for dual stack [default: the advertise address, and that of the
+    /// other family on its interface].
+    #[arg(long, value_name = "IP[,IP]", help_heading = "Node")]
+    pub node_ip: Option<network::Addresses>,
     /// Port of the API.
     #[arg(
         long,
@@ -186,18 +194,6 @@ pub struct ServerArgs {
     /// Reset a stopped master as `xebec cluster reset` does, then exit.
     #[arg(long, help_heading = "Cluster")]
     pub cluster_reset: bool,
-    /// CIDR of pod IPs; each node gets a /24 of it [default: the cluster's, or 10.42.0.0/16].
-    #[arg(long, value_name = "CIDR", help_heading = "Network")]
-    pub cluster_cidr: Option<String>,
-    /// CIDR of Service IPs [default: the cluster's, or 10.43.0.0/16].
-    #[arg(long, value_name = "CIDR", help_heading = "Network")]
-    pub service_cidr: Option<String>,
-    /// Address of the cluster's DNS, inside the service CIDR [default: the cluster's, or 10.43.0.10].
-    #[arg(long, value_name = "IP", help_heading = "Network")]
-    pub cluster_dns: Option<IpAddr>,
-    /// DNS domain of the cluster [default: the cluster's, or cluster.local].
-    #[arg(long, value_name = "DOMAIN", value_parser = host_name, help_heading = "Network")]
-    pub cluster_domain: Option<String>,
     /// Additional host name or IP address (SAN) for the API server's certificate. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name, help_heading = "Network")]
     pub tls_san: Vec<String>,
@@ -207,8 +203,8 @@ pub struct ServerArgs {
     /// Do not run a node agent: this master runs no pods.
     #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,
-    /// Disable a bundled component, and remove it if it is installed: `local-storage` is the StorageClass `local`. Use the same
-    /// value on all masters.
+    /// Disable a bundled component, and remove it if it is installed: `local-storage` is the StorageClass `local`, `servicelb` the
+    /// addresses of LoadBalancer Services, `coredns` the cluster DNS. Use the same value on all masters.
     #[arg(
         long,
         value_enum,
@@ -231,6 +227,8 @@ pub struct ServerArgs {
     /// arguments. Use the same file on all masters.
     #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]
     pub scheduler_config: Option<SchedulerConfiguration>,
+    #[command(flatten, next_help_heading = "Network")]
+    pub network: network::NetworkArgs,
     #[command(flatten, next_help_heading = "Audit log")]
     pub audit: audit::AuditArgs,
     #[command(flatten, next_help_heading = "Snapshots")]
@@ -249,6 +247,8 @@ pub struct ServerArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Component {
     LocalStorage,
+    Servicelb,
+    Coredns,
 }
 
 /// Flags of `xebec agent`.
@@ -270,9 +270,10 @@ pub struct AgentArgs {
     /// Name of the Node object [default: the hostname].
     #[arg(long, value_name = "NAME", value_parser = host_name)]
     pub node_name: Option<String>,
-    /// Address of the node, its InternalIP [default: the address of the default route].
-    #[arg(long, value_name = "IP")]
-    pub node_ip: Option<IpAddr>,
+    /// Address of the node, its InternalIP; one of each family for dual stack [default: the address of the default route, and
+    /// that of the other family on its interface].
+    #[arg(long, value_name = "IP[,IP]")]
+    pub node_ip: Option<network::Addresses>,
     #[command(flatten, next_help_heading = "Node")]
     pub agent: node_agent::NodeArgs,
     #[command(flatten, next_help_heading = "Logging")]

@@ -10,7 +10,17 @@ use clap::{Arg, ArgAction, Command};
 use serde_json::{Map, Value};
 
 /// Flags whose one value is a whole list: given twice, the last one counts.
-const WHOLE_LISTS: [&str; 3] = ["allowed-unsafe-sysctls", "controllers", "eviction-hard"];
+const WHOLE_LISTS: [&str; 9] = [
+    "allowed-unsafe-sysctls",
+    "cluster-cidr",
+    "cluster-dns",
+    "controllers",
+    "eviction-hard",
+    "load-balancer-pool",
+    "node-external-ip",
+    "node-ip",
+    "service-cidr",
+];
 
 /// What a file says, as flags of `command`.
 pub fn flags(file: &Path, command: &Command) -> Result<Vec<String>> {

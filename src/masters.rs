@@ -22,7 +22,7 @@ mod node_name;
 mod rejoin;
 mod reset;
 mod server_token;
-mod settings;
+pub mod settings;
 mod staging;
 mod stored_keys;
 mod versions;
@@ -37,7 +37,6 @@ pub use join::begin;
 pub use member::{Member, await_majority, ended, open, reset, warn_about_two};
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};
-pub use settings::ClusterSettings;
 pub use stored_keys::{adopt, keep_bundle, keep_watching as watch_keys};
 pub use versions::Versions;
 

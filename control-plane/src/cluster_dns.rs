@@ -2,34 +2,65 @@
 //!
 //! Upstream: `cmd/kubeadm/app/phases/addons/dns`.
 
-use std::net::IpAddr;
-
-use api_client::Client;
+use api_client::{Client, DeleteOptions, Patch};
 use api_machinery::Status;
+use cluster_settings::ClusterSettings;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::json;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
+const DUAL_STACK: &str = "RequireDualStack";
 
-/// Makes the Service where it is missing. It has no selector: no pod is behind it.
+/// Makes the Service, gives it the second family, or removes it with `--disable coredns`. It has no selector: no pod is behind it.
+/// One with a selector, or with other labels or ports, is the user's, and is left alone.
 ///
 /// # Errors
 /// What the refused write says.
-pub async fn ensure(client: &Client, address: IpAddr) -> Result<(), Status> {
-    match client.get::<Service>(Some(NAMESPACE), NAME).await {
-        Err(status) if status.is_not_found() => {}
-        response => return response.map(drop),
-    }
-    match client.create(Some(NAMESPACE), &service(address)).await {
+pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), Status> {
+    let addresses: Vec<String> = settings.cluster_dns.iter().map(|a| a.to_string()).collect();
+    let held = match client.get::<Service>(Some(NAMESPACE), NAME).await {
+        Err(status) if status.is_not_found() => Service::default(),
+        response => response?,
+    };
+    let own = service(addresses.clone());
+    let ports = |service: &Service| service.spec.as_ref().and_then(|spec| spec.ports.clone());
+    let is_own = held.metadata.labels == own.metadata.labels && ports(&held) == ports(&own);
+    let written = match held.spec {
+        None if !settings.dns => Ok(()),
+        None => client.create(Some(NAMESPACE), &own).await.map(drop),
+        Some(spec) if !is_own || spec.selector.as_ref().is_some_and(|map| !map.is_empty()) => {
+            Ok(())
+        }
+        Some(_) if !settings.dns => {
+            let options = DeleteOptions::default();
+            client
+                .delete::<Service>(Some(NAMESPACE), NAME, &options)
+                .await
+        }
+        Some(spec) if addresses.len() > spec.cluster_ips.as_ref().map_or(1, Vec::len) => {
+            let spec = json!({"ipFamilyPolicy": DUAL_STACK, "clusterIPs": addresses});
+            let patch = Patch::Merge(json!({"spec": spec}));
+            let patched = client.patch::<Service>(Some(NAMESPACE), NAME, "", &patch);
+            patched.await.map(drop)
+        }
+        Some(_) => Ok(()),
+    };
+    match written {
         // Another master was faster.
-        Err(status) if status.is_already_exists() => Ok(()),
-        response => response.map(drop),
+        Err(status) if status.is_already_exists() || status.is_not_found() => Ok(()),
+        // Such as when another Service has the address, which must not keep a master from starting.
+        Err(status) if status.code == 422 => {
+            tracing::warn!(%status, "cannot write the Service kube-system/kube-dns");
+            Ok(())
+        }
+        written => written,
     }
 }
 
-fn service(address: IpAddr) -> Service {
+fn service(addresses: Vec<String>) -> Service {
     let port = |name: &str, protocol: &str| ServicePort {
         name: Some(name.into()),
         port: 53,
@@ -50,7 +81,9 @@ fn service(address: IpAddr) -> Service {
             ..ObjectMeta::default()
         },
         spec: Some(ServiceSpec {
-            cluster_ip: Some(address.to_string()),
+            cluster_ip: addresses.first().cloned(),
+            ip_family_policy: (addresses.len() > 1).then(|| DUAL_STACK.into()),
+            cluster_ips: Some(addresses),
             ports: Some(vec![port("dns", "UDP"), port("dns-tcp", "TCP")]),
             ..ServiceSpec::default()
         }),

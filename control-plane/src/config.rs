@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use admission::DefaultTolerations;
 use api_server::AuditConfig;
+use cluster_settings::ClusterSettings;
 use controllers::{AutoscalingOptions, ControllerList};
 use health::Health;
+use tokio::sync::watch;
 
 /// Settings of a control plane.
 #[derive(Clone, Debug)]
@@ -20,14 +22,8 @@ pub struct ControlPlaneConfig {
     pub advertise_address: IpAddr,
     /// The name of this machine's node, for its certificates.
     pub node_name: String,
-    /// Addresses of pods.
-    pub cluster_cidr: String,
-    /// Addresses of Services; the first is the API's own.
-    pub service_cidr: String,
-    /// Address of the Service `kube-system/kube-dns`.
-    pub cluster_dns: IpAddr,
-    /// Domain of Services' names.
-    pub cluster_domain: String,
+    /// The cluster's address ranges and network, as they change.
+    pub settings: watch::Receiver<ClusterSettings>,
     /// Further names and addresses in the API's certificate.
     pub tls_sans: Vec<String>,
     /// The audit log; none without it.
@@ -52,4 +48,11 @@ pub struct ControlPlaneConfig {
     pub store_cluster_id: u64,
     /// The checks of this master; its node has its own.
     pub health: Health,
+}
+
+impl ControlPlaneConfig {
+    /// The cluster's settings as they are now.
+    pub(crate) fn settings(&self) -> ClusterSettings {
+        self.settings.borrow().clone()
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `cmd/kube-apiserver/app`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,12 @@ use std::time::Duration;
 use api_client::{Backend, Client, User};
 use api_machinery::Status;
 use api_server::{
-    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts, Settings,
-    StartError, Store, TASK_FIX, ensure_security_objects,
+    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts,
+    ServiceRanges, Settings, SharedServiceRanges, StartError, Store, TASK_FIX,
+    ensure_security_objects,
 };
 use auth::LegacyToken;
-use controllers::{AddressBlock, InvalidAddressBlock, Options, SignAccountToken, SigningAuthority};
+use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use pki::{NodeIdentity, Pki, PkiConfig, PkiError, TokenKeys};
@@ -25,8 +26,9 @@ use tokio_util::task::TaskTracker;
 use crate::config::ControlPlaneConfig;
 use crate::endpoints::LivingMasters;
 use crate::leader::{Leader, Leadership};
+use crate::network_policies::{self, NetworkPolicies};
 use crate::rotation::{self, Rotation};
-use crate::{api_services, cluster_dns, cluster_settings, kubeadm, local_storage, own_node};
+use crate::{api_services, kubeadm, local_storage, own_node, published_settings};
 
 /// The wait before the first objects are tried again.
 const FIRST_OBJECTS_RETRY: Duration = Duration::from_secs(1);
@@ -34,13 +36,6 @@ const FIRST_OBJECTS_RETRY: Duration = Duration::from_secs(1);
 /// Why a control plane did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlPlaneError {
-    #[error("--{flag}: {source}")]
-    Addresses {
-        flag: &'static str,
-        source: InvalidAddressBlock,
-    },
-    #[error("--cluster-dns: {address} is not inside --service-cidr {cidr}")]
-    DnsOutside { address: IpAddr, cidr: String },
     #[error(transparent)]
     Pki(#[from] PkiError),
     #[error("cannot read {}: {source}", path.display())]
@@ -70,12 +65,8 @@ pub struct ControlPlane {
 /// # Errors
 /// A setting that cannot be, certificates that cannot be used.
 pub fn certificates(config: &ControlPlaneConfig) -> Result<Pki, ControlPlaneError> {
-    let service_cidr = block("service-cidr", &config.service_cidr)?;
     let tls = config.directory.join("tls");
-    Ok(Pki::load_or_create(
-        &tls,
-        &pki_config(config, service_cidr),
-    )?)
+    Ok(Pki::load_or_create(&tls, &pki_config(config))?)
 }
 
 /// Keeps the objects that every cluster has; ends only if nodes cannot be watched.
@@ -97,13 +88,23 @@ async fn maintain(
     rotation: Rotation,
     reloads: watch::Receiver<u64>,
     backend: Arc<dyn Backend>,
+    policies: Arc<NetworkPolicies>,
     stop: CancellationToken,
 ) {
-    let Rotation { admin, config, .. } = &rotation;
+    let Rotation {
+        admin,
+        config,
+        reader,
+        ..
+    } = &rotation;
+    network_policies::log_stored(reader.as_ref(), config.settings().network_policy);
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
         check("ca-rotation").keep_running(stop.clone(), || {
             rotation::run(&rotation, reloads.clone()).boxed()
+        }),
+        check("network-policy-watch").keep_running(stop.clone(), || {
+            policies.run(backend.clone(), reader.clone()).boxed()
         }),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();
@@ -137,29 +138,27 @@ impl ControlPlane {
         store: Arc<dyn Store>,
         leadership: Leadership,
         living: LivingMasters,
-        extensions: Vec<Arc<dyn Extension>>,
+        mut extensions: Vec<Arc<dyn Extension>>,
     ) -> Result<Self, ControlPlaneError> {
-        let service_cidr = block("service-cidr", &config.service_cidr)?;
-        let cluster_cidr = block("cluster-cidr", &config.cluster_cidr)?;
-        if !service_cidr.contains(config.cluster_dns) {
-            let cidr = config.service_cidr.clone();
-            return Err(ControlPlaneError::DnsOutside {
-                address: config.cluster_dns,
-                cidr,
-            });
-        }
+        let policies = NetworkPolicies::new();
+        extensions.push(policies.clone());
+        let ranges = SharedServiceRanges::new(service_ranges(&config).into());
         let tls = config.directory.join("tls");
-        let api = start_api(&config, service_cidr, &pki, store, extensions).await?;
+        let api = start_api(&config, ranges.clone(), &pki, store, extensions).await?;
         let listen = api.address().unwrap_or(config.listen);
-        let url = format!(
-            "https://{}",
-            SocketAddr::new(config.advertise_address, listen.port())
+        let url_of = |address| format!("https://{}", SocketAddr::new(address, listen.port()));
+        // For other machines.
+        let url = url_of(
+            config
+                .settings()
+                .api_vip
+                .unwrap_or(config.advertise_address),
         );
         let admin = Client::new(api.backend(), superuser());
         first_objects(&admin, &api, &pki, &url, &config).await?;
-        let kubeconfig = write_kubeconfigs(&config, &pki, &url)?;
+        let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.advertise_address), &url)?;
         let reloads = pki.reloads();
-        let options = watch::Sender::new(options(&config, cluster_cidr, &pki, &tls)?);
+        let options = watch::Sender::new(options(&config, &pki, &tls)?);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
         let leader = Leader {
             backend: api.backend(),
@@ -181,9 +180,11 @@ impl ControlPlane {
             admin,
             reader: api.reader(),
             options,
+            service_ranges: ranges,
             config: config.clone(),
         };
-        tasks.spawn(maintain(rotation, reloads, api.backend(), shutdown.clone()));
+        let stop = shutdown.clone();
+        tasks.spawn(maintain(rotation, reloads, api.backend(), policies, stop));
         Ok(Self {
             pki,
             api,
@@ -249,13 +250,12 @@ impl ControlPlane {
 fn write_kubeconfigs(
     config: &ControlPlaneConfig,
     pki: &Pki,
+    own_url: &str,
     url: &str,
 ) -> Result<PathBuf, PkiError> {
     let kubeconfig = config.directory.join("admin.kubeconfig");
-    for path in [Some(&kubeconfig), config.write_kubeconfig.as_ref()]
-        .into_iter()
-        .flatten()
-    {
+    pki.write_admin_kubeconfig(&kubeconfig, own_url)?;
+    if let Some(path) = &config.write_kubeconfig {
         pki.write_admin_kubeconfig(path, url)?;
     }
     Ok(kubeconfig)
@@ -270,7 +270,8 @@ async fn first_objects(
     config: &ControlPlaneConfig,
 ) -> Result<(), ControlPlaneError> {
     while let Err(status) = try_first_objects(admin, api, pki, url, config).await {
-        if status.code < 500 {
+        // A conflict is another master that writes the same.
+        if status.code < 500 && status.code != 409 {
             return Err(ControlPlaneError::FirstObjects(status.to_string()));
         }
         // The masters may have lost their majority since this one came up: they find it again, or are told to stop.
@@ -288,23 +289,24 @@ async fn try_first_objects(
     config: &ControlPlaneConfig,
 ) -> Result<(), Status> {
     ensure_security_objects(admin, &api.reader(), pki, url).await?;
-    cluster_dns::ensure(admin, config.cluster_dns).await?;
     kubeadm::ensure(admin, config, url).await?;
-    cluster_settings::ensure(admin, config, &pki.ca_pem()).await
+    published_settings::ensure(admin, config, &pki.ca_pem()).await
 }
 
 async fn start_api(
     config: &ControlPlaneConfig,
-    service_cidr: AddressBlock,
+    service_ranges: SharedServiceRanges,
     pki: &Pki,
     store: Arc<dyn Store>,
     extensions: Vec<Arc<dyn Extension>>,
 ) -> Result<ApiServer, ControlPlaneError> {
     let advertise_address = SocketAddr::new(config.advertise_address, config.listen.port());
+    let settings = config.settings();
+    let service_cidr = settings.service_cidrs[0];
     let security = SecurityParts::new(
         pki,
         SecurityConfig {
-            cluster_domain: config.cluster_domain.clone(),
+            cluster_domain: settings.cluster_domain,
             server_url: format!("https://{advertise_address}"),
             anonymous: true,
             default_tolerations: config.default_tolerations,
@@ -317,7 +319,8 @@ async fn start_api(
         encryption_key: Some(config.directory.join(ENCRYPTION_KEY_FILE)),
         settings: Settings {
             advertise_address,
-            service_cidr: (service_cidr.address, service_cidr.prefix),
+            service_cidr: (service_cidr.addr(), service_cidr.prefix_len()),
+            service_ranges,
             version: config.version.clone(),
             commit: String::new(),
         },
@@ -330,44 +333,62 @@ async fn start_api(
     Ok(ApiServer::start(api_config, store).await?)
 }
 
-fn pki_config(config: &ControlPlaneConfig, service_cidr: AddressBlock) -> PkiConfig {
+fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
+    let settings = config.settings();
+    // Where this machine's own clients reach a listener on `::`.
+    let loopback = config
+        .listen
+        .is_ipv6()
+        .then(|| Ipv6Addr::LOCALHOST.to_string());
+    let api_vip = settings.api_vip.map(|vip| vip.to_string());
     PkiConfig {
         node_name: config.node_name.clone(),
         advertise_address: config.advertise_address,
-        service_address: first_address(service_cidr),
-        cluster_domain: config.cluster_domain.clone(),
-        tls_sans: config.tls_sans.clone(),
+        service_address: settings.api_address(),
+        cluster_domain: settings.cluster_domain,
+        tls_sans: config
+            .tls_sans
+            .iter()
+            .cloned()
+            .chain(loopback)
+            .chain(api_vip)
+            .collect(),
     }
 }
 
-fn block(flag: &'static str, text: &str) -> Result<AddressBlock, ControlPlaneError> {
-    text.parse()
-        .map_err(|source| ControlPlaneError::Addresses { flag, source })
-}
-
-/// The address of the Service `default/kubernetes`.
-fn first_address(block: AddressBlock) -> IpAddr {
-    match block.address {
-        IpAddr::V4(address) => IpAddr::V4((u32::from(address) + 1).into()),
-        IpAddr::V6(address) => IpAddr::V6((u128::from(address) + 1).into()),
+/// What the API gives to Services, by the settings as they are now.
+pub(crate) fn service_ranges(config: &ControlPlaneConfig) -> ServiceRanges {
+    let settings = config.settings();
+    let secondary = settings.service_cidrs.get(1);
+    ServiceRanges {
+        secondary_cidr: secondary.map(|cidr| (cidr.addr(), cidr.prefix_len())),
+        node_ports: settings.node_ports,
     }
 }
 
 /// What the controllers are notified; with the CA as it is now.
 pub(crate) fn options(
     config: &ControlPlaneConfig,
-    cluster_cidr: AddressBlock,
     pki: &Pki,
     tls: &Path,
 ) -> Result<Options, ControlPlaneError> {
     let path = tls.join("ca.key");
     let key_pem = std::fs::read_to_string(&path);
     let key_pem = key_pem.map_err(|source| ControlPlaneError::Read { path, source })?;
+    let settings = config.settings();
+    let blocks = settings.cluster_cidrs.iter().map(|cidr| AddressBlock {
+        address: cidr.addr(),
+        prefix: cidr.prefix_len(),
+    });
     Ok(Options {
         controllers: config.controllers.clone(),
         health: config.health.clone(),
         autoscaling: config.autoscaling.clone(),
-        cluster_cidrs: vec![cluster_cidr],
+        cluster_cidrs: blocks.collect(),
+        node_cidr_mask_ipv4: settings.node_cidr_mask_ipv4,
+        node_cidr_mask_ipv6: settings.node_cidr_mask_ipv6,
+        service_lb: settings.service_lb,
+        load_balancer_pool: settings.load_balancer_pool,
         root_ca_pem: pki.ca_pem(),
         signing_authority: Some(SigningAuthority {
             certificate_pem: pki.ca_pem(),
@@ -401,15 +422,4 @@ pub(crate) fn superuser() -> Arc<User> {
         name: "system:apiserver".into(),
         groups,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::first_address;
-
-    #[test]
-    fn addresses_are_counted_inside_their_block() {
-        let block = "10.43.0.0/16".parse().expect("a block");
-        assert_eq!(first_address(block).to_string(), "10.43.0.1");
-    }
 }

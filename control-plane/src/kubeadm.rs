@@ -3,10 +3,9 @@
 //!
 //! Upstream: `cmd/kubeadm/app/phases/uploadconfig`.
 
-use std::net::IpAddr;
-
 use api_client::Client;
 use api_machinery::Status;
+use cluster_settings::{ClusterSettings, joined};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -54,12 +53,13 @@ fn config_maps(
         (
             "kubelet-config",
             "kubelet",
-            kubelet_configuration(config.cluster_dns, &config.cluster_domain),
+            kubelet_configuration(&config.settings()),
         ),
     ]
 }
 
 fn cluster_configuration(config: &ControlPlaneConfig, server_url: &str) -> String {
+    let settings = config.settings();
     let endpoint = server_url.trim_start_matches("https://");
     // kubeadm compares this with its own version, and knows no other build of it than Kubernetes'.
     let version = config.version.split('+').next().unwrap_or_default();
@@ -79,15 +79,17 @@ networking:
 proxy:
   disabled: true
 ",
-        domain = config.cluster_domain,
-        pods = config.cluster_cidr,
-        services = config.service_cidr,
+        domain = settings.cluster_domain,
+        pods = joined(&settings.cluster_cidrs),
+        services = joined(&settings.service_cidrs),
     )
 }
 
 /// What kubelets must have in common; kubeadm adds its defaults for the rest. They ask for serving certificates of the
 /// cluster's CA, as the API server believes no others.
-fn kubelet_configuration(cluster_dns: IpAddr, cluster_domain: &str) -> String {
+fn kubelet_configuration(settings: &ClusterSettings) -> String {
+    let servers = settings.cluster_dns.iter().map(|a| format!("- {a}\n"));
+    let (cluster_dns, cluster_domain) = (servers.collect::<String>(), &settings.cluster_domain);
     format!(
         "apiVersion: kubelet.config.k8s.io/v1beta1
 authentication:
@@ -100,8 +102,7 @@ authentication:
 authorization:
   mode: Webhook
 clusterDNS:
-- {cluster_dns}
-clusterDomain: {cluster_domain}
+{cluster_dns}clusterDomain: {cluster_domain}
 healthzBindAddress: 127.0.0.1
 healthzPort: 10248
 kind: KubeletConfiguration

@@ -4,7 +4,6 @@
 
 mod api_services;
 mod cluster_dns;
-mod cluster_settings;
 mod component_leases;
 mod config;
 mod control_plane;
@@ -12,7 +11,9 @@ mod endpoints;
 mod kubeadm;
 mod leader;
 mod local_storage;
+mod network_policies;
 mod own_node;
+mod published_settings;
 mod rotation;
 
 pub use api_machinery::Schedule;

@@ -1,4 +1,4 @@
-//! Reacts to a rotation of the cluster's CA or service-account key: updates the objects that publish it, and the
+//! Reacts to a rotation of the cluster's CA or service-account key, and to other settings: updates the objects that publish it, and the
 //! controllers, which sign with it. Scheduler and controllers begin again on it, as with a new term.
 
 use std::path::PathBuf;
@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Client, ObjectReader};
-use api_server::ensure_security_objects;
+use api_server::{SharedServiceRanges, ensure_security_objects};
 use controllers::Options;
 use pki::Pki;
 use tokio::sync::watch;
 
-use crate::cluster_settings;
 use crate::config::ControlPlaneConfig;
-use crate::control_plane;
+use crate::{control_plane, published_settings};
 
 /// The wait before objects are written again that could not be.
 const RETRY: Duration = Duration::from_secs(1);
@@ -23,18 +22,19 @@ pub(crate) struct Rotation {
     pub pki: Pki,
     /// Where the CA's key is stored.
     pub tls: PathBuf,
-    /// Of this server.
+    /// Where other machines reach the API.
     pub url: String,
     pub admin: Client,
     pub reader: Arc<dyn ObjectReader>,
     pub options: watch::Sender<Options>,
+    pub service_ranges: SharedServiceRanges,
     pub config: ControlPlaneConfig,
 }
 
 /// Takes every change over, until it is dropped.
 pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
     // What changed since the start read it is taken over, too.
-    let mut told = true;
+    let (mut told, mut settings) = (true, rotation.config.settings.clone());
     loop {
         rotation.take_over();
         tokio::select! {
@@ -42,6 +42,7 @@ pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) 
                 Ok(()) => told = false,
                 Err(_) => return,
             },
+            Ok(()) = settings.changed() => told = false,
             // A further change does not wait for objects that cannot be written.
             () = rotation.publish(), if !told => told = true,
         }
@@ -50,11 +51,14 @@ pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) 
 
 impl Rotation {
     fn take_over(&self) {
-        let cidr = self.options.borrow().cluster_cidrs[0];
-        match control_plane::options(&self.config, cidr, &self.pki, &self.tls) {
+        *self.service_ranges.write() = control_plane::service_ranges(&self.config);
+        match control_plane::options(&self.config, &self.pki, &self.tls) {
             Ok(options) => {
                 self.options.send_if_modified(|held| {
-                    let differs = held.root_ca_pem != options.root_ca_pem;
+                    let differs = held.root_ca_pem != options.root_ca_pem
+                        || held.cluster_cidrs != options.cluster_cidrs
+                        || held.service_lb != options.service_lb
+                        || held.load_balancer_pool != options.load_balancer_pool;
                     *held = options;
                     differs
                 });
@@ -65,14 +69,14 @@ impl Rotation {
 
     async fn publish(&self) {
         while let Err(status) = self.try_publish().await {
-            tracing::warn!(%status, "failed to publish the rotated CA and keys; retrying");
+            tracing::warn!(%status, "failed to publish the CA, keys and settings; retrying");
             tokio::time::sleep(RETRY).await;
         }
-        tracing::info!("reloaded the cluster's CA and keys");
+        tracing::info!("reloaded the cluster's CA and keys, and published its settings");
     }
 
     async fn try_publish(&self) -> Result<(), api_machinery::Status> {
         ensure_security_objects(&self.admin, &self.reader, &self.pki, &self.url).await?;
-        cluster_settings::ensure(&self.admin, &self.config, &self.pki.ca_pem()).await
+        published_settings::ensure(&self.admin, &self.config, &self.pki.ca_pem()).await
     }
 }

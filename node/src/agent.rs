@@ -8,13 +8,14 @@
 pub(crate) mod healthz;
 mod network;
 mod pods;
+mod settings;
 pub(crate) mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use node_network::ServiceCache;
+use node_network::{PolicyGate, ServiceCache};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Servers};
@@ -72,13 +73,20 @@ async fn run_once(
         let mut joined = None;
         if let Some(enrolled) = enrolled {
             let settings = enrolled.settings().await?;
-            settings.apply_to(&mut config);
+            settings::apply(&settings, &mut config);
             joined = Some((enrolled, settings));
         }
+        settings::apply_masters(&mut config);
         let listeners = server::bind(&config).await?;
         let agent = Agent::start(config, joined, tasks.clone())?;
-        pods::start(&agent, listeners).await;
-        std::future::pending::<Outcome>().await
+        let run = async {
+            pods::start(&agent, listeners).await;
+            std::future::pending::<Outcome>().await
+        };
+        tokio::select! {
+            outcome = run => outcome,
+            () = settings::outdated(&agent.config) => Ok(()),
+        }
     };
     let outcome = tokio::select! {
         outcome = run => outcome,
@@ -107,6 +115,7 @@ struct Agent {
     registrar: Arc<Registrar>,
     services: Arc<ServiceCache>,
     host_ports: Arc<HostPorts>,
+    policy_gate: Arc<PolicyGate>,
     contact: Option<Contact>,
 }
 
@@ -138,6 +147,7 @@ impl Agent {
             registrar: Arc::new(registrar),
             services: Arc::new(ServiceCache::empty()),
             host_ports: Arc::new(host_ports),
+            policy_gate: Arc::default(),
             contact: config.self_fence.then(Contact::new),
             config,
             tasks,

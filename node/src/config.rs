@@ -6,11 +6,14 @@
 //! Upstream: `pkg/kubelet/apis/config`.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use cluster_settings::ClusterSettings;
 use health::Health;
-use node_network::ProxyMode;
+use ipnet::{IpNet, Ipv4Net};
+use node_network::{Backend, ProxyMode};
+use tokio::sync::watch;
 
 use crate::admission::UnsafeSysctls;
 use crate::node::EvictionHard;
@@ -99,8 +102,20 @@ pub struct AgentConfig {
     pub client_ca: Pem,
     /// The Node object's name.
     pub node_name: String,
-    /// The node's InternalIP; other nodes and the API server reach it there.
+    /// The node's primary InternalIP; other nodes and the API server reach it there.
     pub node_ip: IpAddr,
+    /// Its InternalIPs: `node_ip`, then at most one of the other family.
+    pub node_ips: Vec<IpAddr>,
+    /// Finds the machine's address of the other family than the given one's. It becomes an InternalIP if the cluster has that family.
+    pub second_address: fn(IpAddr) -> Option<IpAddr>,
+    /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
+    pub settings: Option<watch::Receiver<ClusterSettings>>,
+    /// Its ExternalIPs.
+    pub node_external_ips: Vec<IpAddr>,
+    /// The interface towards other nodes, if it is not that of the node's address.
+    pub interface: Option<String>,
+    /// The file that names the resolvers of other names, if it is not the host's.
+    pub resolv_conf: Option<PathBuf>,
     /// `DATA_DIR/agent`: pods' volumes, the runtime's state, image archives.
     pub data_dir: PathBuf,
     /// `unix:///path` of a CRI runtime. None: the agent starts and supervises its own containerd.
@@ -115,14 +130,26 @@ pub struct AgentConfig {
     pub cadvisor_port: u16,
     /// Plain HTTP listener for the service proxy's health; 0 turns it off.
     pub proxy_healthz_port: u16,
-    /// What pods get as nameserver.
-    pub cluster_dns: Option<IpAddr>,
+    /// Where the service proxy serves `/metrics` and `/proxyMode`.
+    pub proxy_metrics_address: Option<SocketAddr>,
+    /// What pods get as nameservers.
+    pub cluster_dns: Vec<IpAddr>,
     /// DNS suffix of services and pods.
     pub cluster_domain: String,
-    /// Addresses of all pods.
-    pub cluster_cidr: String,
-    /// Addresses of all Services.
-    pub service_cidr: String,
+    /// Addresses of all pods, the primary family first.
+    pub cluster_cidrs: Vec<IpNet>,
+    /// Addresses of all Services, the primary family first.
+    pub service_cidrs: Vec<IpNet>,
+    /// How packets reach the pods of other nodes.
+    pub backend: Backend,
+    /// Whether to run the service proxy.
+    pub service_proxy: bool,
+    /// Whether to enforce NetworkPolicies.
+    pub network_policy: bool,
+    /// Whether to serve the cluster DNS.
+    pub dns: bool,
+    /// Whether to announce the addresses of LoadBalancer Services.
+    pub load_balancer: bool,
     /// Which firewall the service proxy writes.
     pub proxy_mode: ProxyMode,
     /// The most pods that this node accepts.
@@ -162,6 +189,12 @@ impl AgentConfig {
             serving_identity,
             node_name: node_name.into(),
             node_ip,
+            node_ips: vec![node_ip],
+            second_address: |_| None,
+            settings: None,
+            node_external_ips: Vec::new(),
+            interface: None,
+            resolv_conf: None,
             data_dir: data_dir.into(),
             container_runtime_endpoint: None,
             kubelet_port: DEFAULT_KUBELET_PORT,
@@ -169,10 +202,16 @@ impl AgentConfig {
             read_only_port: 0,
             cadvisor_port: 0,
             proxy_healthz_port: DEFAULT_PROXY_HEALTHZ_PORT,
-            cluster_dns: Some(IpAddr::from([10, 43, 0, 10])),
+            proxy_metrics_address: None,
+            cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
             cluster_domain: "cluster.local".into(),
-            cluster_cidr: "10.42.0.0/16".into(),
-            service_cidr: "10.43.0.0/16".into(),
+            cluster_cidrs: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16).into()],
+            service_cidrs: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16).into()],
+            backend: Backend::default(),
+            service_proxy: true,
+            network_policy: true,
+            dns: true,
+            load_balancer: true,
             proxy_mode: ProxyMode::default(),
             max_pods: DEFAULT_MAX_PODS,
             node_labels: BTreeMap::new(),

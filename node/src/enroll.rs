@@ -27,7 +27,8 @@ use crate::node::NameTaken;
 use files::Files;
 use request::{Purpose, Subject};
 
-pub(crate) use settings::ClusterSettings;
+pub(crate) use cluster_settings::ClusterSettings;
+pub use settings::saved_settings;
 pub use trust::{CertificateError, cluster_ca, key_hash, pem_der, pem_key_hash};
 
 /// Where the cluster says how its agents are to be set up.
@@ -47,10 +48,21 @@ pub struct EnrollConfig {
     pub node_name: String,
     /// The node's InternalIP, which goes into its serving certificate.
     pub node_ip: IpAddr,
+    /// Further addresses of the Node that go there.
+    pub further_ips: Vec<IpAddr>,
     /// `DATA_DIR/agent`
     pub agent_dir: PathBuf,
     /// Where the node reports what it waits for.
     pub health: Health,
+}
+
+impl EnrollConfig {
+    /// Those that the serving certificate is for.
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        [self.node_ip]
+            .into_iter()
+            .chain(self.further_ips.iter().copied())
+    }
 }
 
 /// What of a join token an agent uses.

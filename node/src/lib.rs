@@ -53,12 +53,12 @@ pub use config::{
 };
 pub use enroll::{
     CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll,
-    key_hash, pem_der, pem_key_hash,
+    key_hash, pem_der, pem_key_hash, saved_settings,
 };
 pub use error::AgentError;
 pub use halt::{halt, wipe};
 pub use node::{EvictionHard, NameTaken, NodeKey};
 pub use node_io::find_program;
-pub use node_network::{CLUSTER_DNS_COMMAND, DnsError, ProxyMode, serve_cluster_dns};
+pub use node_network::{CLUSTER_DNS_COMMAND, DnsError, ProxyMode, VirtualIp, serve_cluster_dns};
 pub use preflight::{PreflightFailure, check_kernel, check_programs};
 pub use volumes::remove_tree;

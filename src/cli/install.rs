@@ -43,6 +43,14 @@ impl Role {
         }
     }
 
+    /// Where it looks for its address if no flag names one.
+    pub fn address_search(&self) -> crate::machine::Search {
+        match self {
+            Role::Server(args) => args.address_search(),
+            Role::Agent(args) => args.address_search(),
+        }
+    }
+
     /// The master that it joins at.
     pub fn master(&self) -> Option<&str> {
         match self {

@@ -37,7 +37,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     notify_ready();
     let new_address: Option<IpAddr> = tokio::select! {
         () = signals.received() => None,
-        new = machine::address_changed(address, &health), if args.node_ip.is_none() => Some(new),
+        new = machine::address_changed(address, args.agent.network_interface.clone(), &health), if args.node_ip.is_none() => Some(new),
         ended = &mut agent => {
             ended.context("the node agent failed")??;
             bail!("the node agent exited unexpectedly")
@@ -76,15 +76,16 @@ async fn enroll(
     let disk = DataDisk::new(Service::AGENT, args.config.as_deref(), &args.data_dir);
     disk.wait(health).await;
     let used = data_dir::open(&args.data_dir, "agent")?;
-    let node_ip = match args.node_ip {
-        Some(address) => address,
-        None => machine::wait_for_address(health).await,
+    let node_ip = match &args.node_ip {
+        Some(addresses) => addresses.primary(),
+        None => machine::wait_for_address(&args.address_search(), health).await,
     };
     let config = EnrollConfig {
         server: args.server.trim_end_matches('/').to_owned(),
         token,
         node_name,
         node_ip,
+        further_ips: args.agent.further_ips(args.node_ip.as_ref()),
         agent_dir: args.data_dir.join("agent"),
         health: health.clone(),
     };
@@ -104,6 +105,9 @@ fn agent_config(args: &AgentArgs, enrolled: &Enrolled, health: &Health) -> Agent
         args.data_dir.join("agent"),
     );
     config.servers = enrolled.servers();
+    if let Some(addresses) = &args.node_ip {
+        config.node_ips.clone_from(&addresses.0);
+    }
     args.agent.configure(&mut config);
     config.health = health.clone();
     config

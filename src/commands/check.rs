@@ -12,7 +12,6 @@ use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::cli::node_agent::ProxyMode;
-use crate::machine;
 
 /// For the datastore with its reserve, and a few images.
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -79,7 +78,15 @@ fn address(role: &Role) -> Vec<PreflightFailure> {
         ),
         Role::Agent(args) => ("--node-ip", args.node_ip.is_some()),
     };
-    if is_given || machine::default_address().is_ok() {
+    if let Role::Server(args) = role
+        && let Err(error) = crate::masters::settings::expected(args)
+    {
+        return vec![PreflightFailure::fatal(
+            format!("{error:#}"),
+            "correct the flag",
+        )];
+    }
+    if is_given || role.address_search().find().is_some() {
         return Vec::new();
     }
     vec![PreflightFailure::fatal(

@@ -3,6 +3,7 @@
 //! Upstream: `cmd/kube-apiserver/app`.
 
 mod address;
+mod api_vip;
 mod own_node;
 
 use std::net::{IpAddr, SocketAddr};
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use api_server::TASK_FIX;
+use cluster_settings::ClusterSettings;
 use control_plane::{ControlPlane, ControlPlaneConfig, Leadership};
 use etcd_api::{Front, Options};
 use futures::FutureExt;
@@ -27,7 +29,7 @@ use tokio_util::task::TaskTracker;
 use crate::cli::{Component, ServerArgs};
 use crate::data_disk::DataDisk;
 use crate::embedded_store::{EmbeddedStore, fence_of_term};
-use crate::masters::{self, ClusterSettings};
+use crate::masters::{self, settings};
 use crate::process::{self, StopSignals, notify_ready, notify_stopping};
 use crate::service::Service;
 use crate::{backups, data_dir, health_socket, logging, machine};
@@ -77,14 +79,19 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     if args.cluster_reset {
         return masters::reset(&server).await;
     }
+    settings::expected(&args)?;
     let advertise_address = tokio::select! {
         address = address::wait(&args, &health) => address,
         () = signals.received() => return Ok(()),
     };
+    api_vip::check(&args, advertise_address)?;
     let identified = Identified {
         node_name: name,
         advertise_address,
-        node_ip: args.node_ip.unwrap_or(advertise_address),
+        node_ip: args
+            .node_ip
+            .as_ref()
+            .map_or(advertise_address, |a| a.primary()),
         health,
         node_health,
         fenced: masters::Fenced::default(),
@@ -122,6 +129,7 @@ async fn serve(
         control_plane,
         agent,
         heartbeat,
+        api_vip,
     } = match begun {
         Ok(running) => running,
         Err(outcome) => {
@@ -145,7 +153,7 @@ async fn serve(
     let stop = async {
         lifetime.shutdown.cancel();
         // Clients go to another master, and another one leads, while this one still lets requests end.
-        let _ = heartbeat.await;
+        let _ = tokio::join!(api_vip, heartbeat);
         store.hand_over().await;
         if let Some(agent) = agent {
             let _ = agent.await;
@@ -179,8 +187,10 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
     };
     masters::complete_take_over(server)?;
     let bootstrap = masters::begin(args, server, &member).await?;
-    let settings = ClusterSettings::settle(args.into(), server)?;
-    let pki = control_plane::certificates(&control_plane_config(args, identified, &settings, 0))?;
+    let settings = settings::expected(args)?;
+    settings::check_address(args, &settings, identified.advertise_address)?;
+    let expected = watch::channel(settings.clone()).1;
+    let pki = control_plane::certificates(&control_plane_config(args, identified, &expected, 0))?;
     let tls = pki.store_tls()?;
     let store = masters::open(server, &member, &tls, bootstrap).await?;
     Ok(Opened {
@@ -197,6 +207,8 @@ struct Running {
     agent: Option<JoinHandle<()>>,
     /// Takes this master's heartbeat away when it stops.
     heartbeat: JoinHandle<()>,
+    /// Releases the masters' address when it stops.
+    api_vip: JoinHandle<()>,
 }
 
 /// What must end before the store is closed, however far a start came: a thread that held it longer than the process
@@ -238,6 +250,8 @@ async fn start(
     let name = &identified.node_name;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
+    let settings = settings::decide(&store, args, name, settings, &versions).await?;
+    let settings = follow_settings(&store, server, settings, health, lifetime);
     let living = masters::watch_heartbeats(store.clone(), health);
     let (snapshots, saving) =
         backups::schedule(&args.snapshots, &store, server, name, health).unzip();
@@ -265,9 +279,9 @@ async fn start(
     .await?;
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     let agent = async {
-        settings.save(server)?;
+        settings::save(&settings.borrow().clone(), server)?;
         masters::keep_bundle(&store, server).await?;
-        watch_keys(&store, server, pki, health, lifetime);
+        watch_keys(&store, server, pki.clone(), health, lifetime);
         own_node::start(args, identified, &settings, &control_plane, stop)
     };
     let agent = match agent.await {
@@ -288,6 +302,7 @@ async fn start(
     Ok(Running {
         control_plane,
         agent,
+        api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })
 }
@@ -340,6 +355,23 @@ fn watch_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime:
     lifetime
         .tasks
         .spawn(check.keep_running(lifetime.shutdown.clone(), watch_keys));
+}
+
+fn follow_settings(
+    store: &Store,
+    server: &Path,
+    settings: ClusterSettings,
+    health: &Health,
+    lifetime: &Lifetime,
+) -> settings::Current {
+    let (sender, current) = watch::channel(settings);
+    let (store, server) = (store.clone(), server.to_owned());
+    let follow = move || settings::follow(store.clone(), server.clone(), sender.clone());
+    let check = health.check("master-settings", TASK_FIX);
+    lifetime
+        .tasks
+        .spawn(check.keep_running(lifetime.shutdown.clone(), follow));
+    current
 }
 
 fn keep_heartbeat(
@@ -422,18 +454,15 @@ fn leadership(store: &raft_store::Store) -> Leadership {
 fn control_plane_config(
     args: &ServerArgs,
     identified: &Identified,
-    settings: &ClusterSettings,
+    settings: &settings::Current,
     store_cluster_id: u64,
 ) -> ControlPlaneConfig {
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
-        listen: SocketAddr::new(args.bind_address, args.https_port),
+        listen: address::listen(args, identified.advertise_address),
         advertise_address: identified.advertise_address,
         node_name: identified.node_name.clone(),
-        cluster_cidr: settings.cluster_cidr.clone(),
-        service_cidr: settings.service_cidr.clone(),
-        cluster_dns: settings.cluster_dns,
-        cluster_domain: settings.cluster_domain.clone(),
+        settings: settings.clone(),
         tls_sans: args.tls_san.clone(),
         audit: args.audit.config(&args.data_dir.join("server")),
         write_kubeconfig: args.write_kubeconfig.clone(),

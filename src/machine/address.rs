@@ -7,14 +7,13 @@ use std::time::Duration;
 use health::{Check, Health};
 use tokio::time::sleep;
 
+use super::detect::{Assigned, Search, addresses};
+
 const POLL: Duration = Duration::from_secs(1);
 /// A new address on the same interface counts after so many polls.
 const SAME_INTERFACE_POLLS: u32 = 3;
 /// One on another interface after so many: the first link may only be down for a moment.
 const OTHER_INTERFACE_POLLS: u32 = 60;
-
-/// An address and the name of its interface.
-type Assigned = (String, IpAddr);
 
 fn check(health: &Health) -> Check {
     health.check(
@@ -25,16 +24,20 @@ fn check(health: &Health) -> Check {
 }
 
 /// The default address, as soon as there is one.
-pub async fn wait_for_address(health: &Health) -> IpAddr {
+pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
     let check = check(health);
     loop {
-        if let Some((_, address)) = candidate() {
+        if let Some((_, address)) = search.assigned() {
             check.pass();
             return address;
         }
-        check.fail(
-            "waiting for an address: there is neither a default route nor exactly one address",
-        );
+        let family = if search.is_ipv6 { "IPv6" } else { "IPv4" };
+        match &search.interface {
+            Some(name) => check.fail(format_args!("waiting for an address: --network-interface {name} has no {family} address")),
+            None => check.fail(format_args!(
+                "waiting for an address: there is neither a default route nor exactly one address ({family})"
+            )),
+        }
         sleep(POLL).await;
     }
 }
@@ -56,11 +59,19 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
 
 /// Returns the new default address once the machine has lost `current`. As long as it has `current`, no change of routes
 /// counts, such as a VPN's.
-pub async fn address_changed(current: IpAddr, health: &Health) -> IpAddr {
+pub async fn address_changed(
+    current: IpAddr,
+    interface: Option<String>,
+    health: &Health,
+) -> IpAddr {
+    let search = Search {
+        is_ipv6: current.is_ipv6(),
+        interface,
+    };
     let (check, mut change) = (check(health), Change::default());
     loop {
-        let held = super::addresses().find(|(_, own)| *own == current);
-        let candidate = candidate();
+        let held = addresses().find(|(_, own)| *own == current);
+        let candidate = search.assigned();
         // A link-local address only stands in until DHCP responds.
         let is_replaced =
             is_link_local(current) && candidate.as_ref().is_some_and(|c| c.1 != current);
@@ -79,12 +90,6 @@ pub async fn address_changed(current: IpAddr, health: &Health) -> IpAddr {
         }
         sleep(POLL).await;
     }
-}
-
-/// The default address, unless it is the pod network's: the kernel picks that when the real interface has none.
-fn candidate() -> Option<Assigned> {
-    let address = super::default_address().ok()?;
-    super::addresses().find(|(interface, own)| *own == address && !interface.starts_with("xebec"))
 }
 
 fn is_link_local(address: IpAddr) -> bool {

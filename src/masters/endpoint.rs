@@ -17,7 +17,6 @@ use tokio::sync::watch;
 
 use super::bundle::Bundle;
 use super::join::{JoinRequest, JoinResponse};
-use super::settings::ClusterSettings;
 use super::{PATH, encryption};
 use crate::backups;
 use crate::join_token::BootstrapToken;
@@ -131,7 +130,7 @@ impl Masters {
         if master.name.is_empty() {
             return Err(Status::bad_request("a master needs a name"));
         }
-        ClusterSettings::settle(master.settings.clone(), &self.server)
+        super::settings::check_join(&master.settings, &self.server)
             .map_err(|error| refused(error.to_string()))?;
         let own = self.store.status().member_id;
         if self

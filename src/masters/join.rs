@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, knows_ca};
 use super::member::{Member, peer_url};
-use super::settings::SettingFlags;
 use super::{encryption, rejoin, reset, staging, stored_keys};
 use crate::cli::ServerArgs;
 use crate::join_token::JoinToken;
@@ -37,7 +36,7 @@ pub struct JoinRequest {
     pub peer_url: String,
     /// The cluster must have these.
     #[serde(default)]
-    pub settings: SettingFlags,
+    pub settings: cluster_settings::Values,
 }
 
 /// What it is given.
@@ -180,7 +179,7 @@ pub async fn join(
     let request = JoinRequest {
         name: member.name.to_owned(),
         peer_url: peer_url(member.advertise_address, member.peer_port),
-        settings: args.into(),
+        settings: args.settings(),
     };
     let node_key = (!args.disable_agent).then(|| node::NodeKey::open(&args.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());

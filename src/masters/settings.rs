@@ -1,111 +1,223 @@
-//! Settings that hold for a whole cluster: chosen at its first start, the same on every master, kept beside its keys.
+//! Where masters keep the cluster's settings. A start whose flags change them writes them to the store, and every master follows
+//! the store. `cluster.json` is a copy for what precedes the quorum, and all there is until the first change.
 
-use std::fmt::Display;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use atomic_file::write_private;
+use bytes::Bytes;
+use cluster_settings::{ClusterSettings, Values};
+use raft_store::{
+    Compare, CompareOp, CompareTarget, Error, KeyRange, PutRequest, RangeRequest, RequestOp, Store,
+    TxnRequest, WatchRequest,
+};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
+use super::Versions;
 use crate::cli::ServerArgs;
+use crate::version::Version;
 
-/// Where they are kept below `DATA_DIR/server`.
+/// The copy below `DATA_DIR/server`.
 pub const FILE: &str = "cluster.json";
+const KEY: Bytes = Bytes::from_static(b"/xebec/settings");
+/// Earlier masters neither follow a change nor know the second family.
+const CHANGES_SINCE: Version = Version::new(0, 3, 0);
+/// The wait after a call of the store that failed.
+const RETRY: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct ClusterSettings {
-    pub cluster_cidr: String,
-    pub service_cidr: String,
-    pub cluster_dns: IpAddr,
-    pub cluster_domain: String,
+/// The cluster's settings, kept current.
+pub type Current = watch::Receiver<ClusterSettings>;
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Stored {
+    settings: ClusterSettings,
+    /// By master: the changeable flags of its last start, if it had any.
+    flags: BTreeMap<String, Values>,
 }
 
-/// What of them the flags of one server name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub struct SettingFlags {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster_cidr: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    service_cidr: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster_dns: Option<IpAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster_domain: Option<String>,
-}
-
-impl From<&ServerArgs> for SettingFlags {
-    fn from(args: &ServerArgs) -> Self {
-        Self {
-            cluster_cidr: args.cluster_cidr.clone(),
-            service_cidr: args.service_cidr.clone(),
-            cluster_dns: args.cluster_dns,
-            cluster_domain: args.cluster_domain.clone(),
-        }
-    }
-}
-
-impl Default for ClusterSettings {
-    fn default() -> Self {
-        Self {
-            cluster_cidr: "10.42.0.0/16".to_owned(),
-            service_cidr: "10.43.0.0/16".to_owned(),
-            cluster_dns: [10, 43, 0, 10].into(),
-            cluster_domain: "cluster.local".to_owned(),
-        }
-    }
-}
-
-impl ClusterSettings {
-    /// The cluster's settings, where it has some; else what the flags say. A flag that contradicts the cluster is an error.
-    pub fn settle(given: SettingFlags, server: &Path) -> Result<Self> {
-        match read(server)? {
-            Some(settings) => {
-                settings.check(&given)?;
-                Ok(settings)
+/// The settings as far as the file and the flags tell, before the store is asked. Refuses flags that are wrong.
+pub fn expected(args: &ServerArgs) -> Result<ClusterSettings> {
+    let flags = args.settings();
+    let Some(saved) = read(&args.data_dir.join("server"))? else {
+        return match ClusterSettings::new(&flags, args.suggests_ipv6()) {
+            // The cluster's ranges are not known yet, and the defaults say nothing about them.
+            Err(_) if args.join.is_some() || args.token.is_some() => {
+                Ok(ClusterSettings::new(&Values::new(), args.suggests_ipv6())?)
             }
-            None => Ok(Self::default().with(given)),
+            settings => Ok(settings?),
+        };
+    };
+    saved.with_flags(&flags, &Values::new())?;
+    Ok(saved)
+}
+
+/// Refuses a new cluster whose ranges contain its master, and a master that the Service `kubernetes` could not lead to.
+pub fn check_address(args: &ServerArgs, settings: &ClusterSettings, own: IpAddr) -> Result<()> {
+    ensure!(
+        own.is_ipv6() || !settings.prefers_ipv6(),
+        "--advertise-address: {own} is not of the primary family of --service-cidr {}: give an IPv6 address",
+        settings.service_cidrs[0]
+    );
+    if read(&args.data_dir.join("server"))?.is_none() {
+        settings.check_outside("advertise-address", own)?;
+        check_node_addresses(args, settings)?;
+    }
+    Ok(())
+}
+
+fn check_node_addresses(args: &ServerArgs, settings: &ClusterSettings) -> Result<()> {
+    let given = [
+        ("node-ip", &args.node_ip),
+        ("node-external-ip", &args.agent.node_external_ip),
+    ];
+    for (flag, addresses) in given {
+        let mut all = addresses.iter().flat_map(|addresses| &addresses.0);
+        all.try_for_each(|address| settings.check_outside(flag, *address))?;
+    }
+    Ok(())
+}
+
+/// Refuses a master whose flags contradict the cluster, before it becomes a member.
+pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
+    if let Some(settings) = read(server)? {
+        settings.with_flags(flags, &Values::new())?;
+    }
+    Ok(())
+}
+
+/// Applies this start's flags to the cluster's settings, which are `saved` unless the store has some.
+pub async fn decide(
+    store: &Store,
+    args: &ServerArgs,
+    name: &str,
+    saved: ClusterSettings,
+    versions: &Versions,
+) -> Result<ClusterSettings> {
+    let flags = args.settings();
+    loop {
+        let (revision, held) = stored(store).await?.unzip();
+        let held = held.unwrap_or_else(|| Stored {
+            settings: saved.clone(),
+            flags: BTreeMap::new(),
+        });
+        let mut new = held.clone();
+        let before = new.flags.remove(name).unwrap_or_default();
+        new.settings = held.settings.with_flags(&flags, &before)?;
+        let own = Some(ClusterSettings::changeable(&flags)).filter(|own| !own.is_empty());
+        new.flags.extend(own.map(|own| (name.to_owned(), own)));
+        if new.settings != held.settings {
+            let changed = differing(&held.settings, &new.settings);
+            if let Some(why) = versions.require(&CHANGES_SINCE, "changes of the network") {
+                bail!("{changed}: {why}");
+            }
+            check_node_addresses(args, &new.settings)?;
+            tracing::info!(changed, "this master's flags change the cluster's settings");
+        }
+        if new == held || put(store, &new, revision.unwrap_or(0)).await? {
+            warn_about_stale_flags(&new.settings, &flags);
+            return Ok(new.settings);
         }
     }
+}
 
-    fn with(self, given: SettingFlags) -> Self {
-        Self {
-            cluster_cidr: given.cluster_cidr.unwrap_or(self.cluster_cidr),
-            service_cidr: given.service_cidr.unwrap_or(self.service_cidr),
-            cluster_dns: given.cluster_dns.unwrap_or(self.cluster_dns),
-            cluster_domain: given.cluster_domain.unwrap_or(self.cluster_domain),
+fn warn_about_stale_flags(settings: &ClusterSettings, flags: &Values) {
+    let wanted = settings.with_flags(flags, &Values::new());
+    if let Some(wanted) = wanted.ok().filter(|wanted| wanted != settings) {
+        tracing::warn!(
+            flags = differing(settings, &wanted),
+            "these flags have no effect, because another master's have changed the settings since: give all masters the same"
+        );
+    }
+}
+
+/// The flags of the settings that differ.
+fn differing(a: &ClusterSettings, b: &ClusterSettings) -> String {
+    let (a, b) = (Values::from(a.clone()), Values::from(b.clone()));
+    let all: std::collections::BTreeSet<&String> = a.keys().chain(b.keys()).collect();
+    let differing = all.into_iter().filter(|flag| a.get(*flag) != b.get(*flag));
+    let flags: Vec<String> = differing.map(|flag| format!("--{flag}")).collect();
+    flags.join(", ")
+}
+
+/// Takes over every change, as long as the store goes on.
+pub async fn follow(store: Store, server: PathBuf, current: watch::Sender<ClusterSettings>) {
+    while let Err(error) = follow_once(&store, &server, &current).await {
+        if matches!(error.downcast_ref(), Some(Error::Stopped)) {
+            return;
         }
+        let error = format!("{error:#}");
+        tracing::warn!(error, "failed to watch the cluster's settings; retrying");
+        tokio::time::sleep(RETRY).await;
     }
+}
 
-    fn check(&self, given: &SettingFlags) -> Result<()> {
-        let Self {
-            cluster_cidr,
-            service_cidr,
-            cluster_dns,
-            cluster_domain,
-        } = self;
-        same("cluster-cidr", given.cluster_cidr.as_ref(), cluster_cidr)?;
-        same("service-cidr", given.service_cidr.as_ref(), service_cidr)?;
-        same("cluster-dns", given.cluster_dns.as_ref(), cluster_dns)?;
-        same(
-            "cluster-domain",
-            given.cluster_domain.as_ref(),
-            cluster_domain,
-        )
-    }
-
-    /// Keeps them for the next start, and for masters that join.
-    pub fn save(&self, server: &Path) -> Result<()> {
-        if read(server)?.as_ref() == Some(self) {
-            return Ok(());
+async fn follow_once(
+    store: &Store,
+    server: &Path,
+    current: &watch::Sender<ClusterSettings>,
+) -> Result<()> {
+    let mut changes = store.watch(WatchRequest {
+        range: KeyRange::single(KEY),
+        ..WatchRequest::default()
+    })?;
+    loop {
+        // Read after the watch has begun, so that none is missed.
+        if let Some((_, Stored { settings, .. })) = stored(store).await? {
+            current.send_if_modified(|held| std::mem::replace(held, settings.clone()) != settings);
+            save(&settings, server)?;
         }
-        let path = server.join(FILE);
-        let text = serde_json::to_vec_pretty(self).expect("texts are JSON");
-        Ok(write_private(&path, &text)?)
+        ensure!(changes.next().await.is_ok(), "the watch ended");
     }
+}
+
+/// With the revision of their last change.
+async fn stored(store: &Store) -> Result<Option<(i64, Stored)>> {
+    let request = RangeRequest {
+        range: KeyRange::single(KEY),
+        ..RangeRequest::default()
+    };
+    let Some(kv) = store.range(request).await?.kvs.into_iter().next() else {
+        return Ok(None);
+    };
+    let stored = serde_json::from_slice(&kv.value).context("the stored settings are damaged")?;
+    Ok(Some((kv.mod_revision, stored)))
+}
+
+/// False if another master has written since `revision`.
+async fn put(store: &Store, stored: &Stored, revision: i64) -> Result<bool> {
+    let request = TxnRequest {
+        compare: vec![Compare {
+            range: KeyRange::single(KEY),
+            op: CompareOp::Equal,
+            target: CompareTarget::ModRevision(revision),
+        }],
+        success: vec![RequestOp::Put(PutRequest {
+            key: KEY,
+            value: serde_json::to_vec(stored)?.into(),
+            ..PutRequest::default()
+        })],
+        ..TxnRequest::default()
+    };
+    Ok(store.with_reserve().txn(request).await?.succeeded)
+}
+
+/// Keeps them for the next start, and for masters that join.
+pub fn save(settings: &ClusterSettings, server: &Path) -> Result<()> {
+    if read(server)?.as_ref() == Some(settings) {
+        return Ok(());
+    }
+    let text = serde_json::to_vec_pretty(settings)?;
+    Ok(write_private(&server.join(FILE), &text)?)
+}
+
+/// The masters' virtual IP, as far as this machine's copy tells.
+pub fn saved_api_vip(data_dir: &Path) -> Option<IpAddr> {
+    read(&data_dir.join("server")).ok()??.api_vip
 }
 
 fn read(server: &Path) -> Result<Option<ClusterSettings>> {
@@ -117,15 +229,6 @@ fn read(server: &Path) -> Result<Option<ClusterSettings>> {
     };
     let settings = serde_json::from_slice(&bytes);
     settings.with_context(|| format!("{} is damaged", path.display()))
-}
-
-fn same<T: PartialEq + Display>(flag: &str, given: Option<&T>, cluster: &T) -> Result<()> {
-    match given {
-        Some(given) if given != cluster => bail!(
-            "--{flag}: the cluster has {cluster}, not {given}, and that cannot be changed: leave the flag out"
-        ),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]
@@ -143,21 +246,23 @@ mod tests {
     #[test]
     fn flags_choose_at_the_first_start_and_must_agree_later() {
         let directory = tempfile::tempdir().unwrap();
-        let settle = |flags: &[&str]| {
-            let args = Flags::parse_from([&["server"], flags].concat()).server;
-            ClusterSettings::settle((&args).into(), directory.path())
+        let data_dir = format!("--data-dir={}", directory.path().display());
+        let start = |flags: &[&str]| {
+            expected(&Flags::parse_from([&["server", &data_dir], flags].concat()).server)
         };
-        assert_eq!(settle(&[]).unwrap(), ClusterSettings::default());
-        let chosen = settle(&["--cluster-cidr=10.9.0.0/16"]).unwrap();
-        assert_eq!(chosen.cluster_cidr, "10.9.0.0/16");
-        chosen.save(directory.path()).unwrap();
-        assert_eq!(settle(&[]).unwrap(), chosen);
-        assert_eq!(settle(&["--cluster-cidr=10.9.0.0/16"]).unwrap(), chosen);
-        let error = settle(&["--cluster-dns=10.43.0.11"]).unwrap_err();
+        assert!(!start(&[]).unwrap().prefers_ipv6());
+        assert!(start(&["--node-ip=fd01::1"]).unwrap().prefers_ipv6());
+        let chosen = start(&["--cluster-cidr=10.9.0.0/16", "--disable=coredns"]).unwrap();
+        assert_eq!(chosen.cluster_cidrs[0].to_string(), "10.9.0.0/16");
+        assert!(!chosen.dns && chosen.service_lb);
+        save(&chosen, &directory.path().join("server")).unwrap();
+        assert_eq!(start(&[]).unwrap(), chosen);
+        assert_eq!(start(&["--cluster-cidr=10.9.0.0/16"]).unwrap(), chosen);
+        let error = start(&["--cluster-dns=10.43.0.11"])
+            .unwrap_err()
+            .to_string();
         assert!(
-            error
-                .to_string()
-                .starts_with("--cluster-dns: the cluster has 10.43.0.10"),
+            error.starts_with("--cluster-dns: the cluster has 10.43.0.10"),
             "{error}"
         );
     }

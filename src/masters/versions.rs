@@ -107,11 +107,13 @@ impl Versions {
     /// Why this key may not be written yet.
     pub fn forbids(&self, key: &[u8]) -> Option<String> {
         let format = FORMATS.into_iter().find(|format| (format.has_key)(key))?;
+        self.require(&format.since, format.what)
+    }
+
+    /// Why `what`, which masters know `since` a version, cannot be had yet.
+    pub fn require(&self, since: &Version, what: &str) -> Option<String> {
         let recorded = self.recorded.borrow();
-        let mut older = recorded
-            .0
-            .iter()
-            .filter(|(_, (_, has))| *has < format.since);
+        let mut older = recorded.0.iter().filter(|(_, (_, has))| has < since);
         let is_member = |name: &str| {
             let status = self.store.status();
             let mut members = status.members.iter();
@@ -119,8 +121,7 @@ impl Versions {
         };
         let (name, (_, has)) = older.find(|(name, _)| is_member(name))?;
         Some(format!(
-            "{} need Xebec {} on every master, and {name} runs {has}: upgrade or remove it",
-            format.what, format.since
+            "{what} need Xebec {since} on every master, and {name} runs {has}: upgrade or remove it"
         ))
     }
 }

@@ -80,6 +80,21 @@ impl Network {
         }
         Ok(host)
     }
+
+    /// Gives the link and a host IPv6 too, with a default route; returns the host's address.
+    pub fn enable_ipv6(&self, host: &Host) -> Result<std::net::Ipv6Addr> {
+        let [_, _, link, last] = host.address.octets();
+        let (prefix, name) = (format!("fd00:31:{link}:"), &host.name);
+        ip(&format!(
+            "addr replace {prefix}:1/64 dev {} nodad",
+            self.name
+        ))?;
+        ip(&format!(
+            "-n {name} addr add {prefix}:{last}/64 dev eth0 nodad"
+        ))?;
+        ip(&format!("-n {name} -6 route add default via {prefix}:1"))?;
+        Ok(format!("{prefix}:{last}").parse()?)
+    }
 }
 
 impl Drop for Network {

@@ -152,6 +152,7 @@ fn config(parts: SecurityParts) -> Config {
         settings: Settings {
             advertise_address: SocketAddr::from(([192, 0, 2, 1], 6443)),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
+            service_ranges: Default::default(),
             version: "v1.36.0".into(),
             commit: String::new(),
         },

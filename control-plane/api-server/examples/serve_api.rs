@@ -65,6 +65,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         settings: Settings {
             advertise_address: SocketAddr::from(([192, 0, 2, 1], listen.port())),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
+            service_ranges: Default::default(),
             version: "v1.36.0+xebec".into(),
             commit: String::new(),
         },

@@ -22,4 +22,4 @@ pub(crate) mod work_estimator;
 mod write;
 
 pub(crate) use self::core::Core;
-pub use settings::{Document, Settings};
+pub use settings::{Document, ServiceRanges, Settings, SharedServiceRanges};

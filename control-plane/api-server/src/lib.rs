@@ -42,7 +42,7 @@ mod testing;
 pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, PolicyError};
 pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
-pub use handlers::{Document, Settings};
+pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use server::config::{Config, Inside, Security};
 pub use server::security::{SecurityConfig, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};

@@ -1,4 +1,4 @@
-//! Node IPAM: cuts a block of pod addresses out of the cluster's for every node that has none.
+//! Node IPAM: cuts a block of pod addresses out of the cluster's for every node, one of each family.
 //!
 //! A block is taken while any node names it. Blocks given out but not yet seen on their node are remembered, so that a
 //! lagging informer never leads to the same block twice.
@@ -54,11 +54,13 @@ struct Blocks {
 }
 
 impl Blocks {
-    /// An older form of a node, without blocks, takes nothing back that it was given since.
+    /// An older form of a node, with fewer blocks, takes nothing back that it was given since.
     fn see(&mut self, node: &Node) {
         let blocks = blocks_of(node);
         let known = self.of_node.get(node.name());
-        if !blocks.is_empty() && known.is_none_or(|known| *known != blocks) {
+        if !blocks.is_empty()
+            && known.is_none_or(|known| known.get(..blocks.len()).is_none_or(|k| *k != blocks))
+        {
             let blocks = blocks.into_iter().map(str::to_owned).collect();
             self.set(node.name(), blocks);
         }
@@ -103,10 +105,7 @@ impl Controller for NodeIpam {
         let Some(node) = self.nodes.get(key) else {
             return Ok(());
         };
-        if node.is_deleting()
-            || !blocks_of(&node).is_empty()
-            || self.context.options.cluster_cidrs.is_empty()
-        {
+        if node.is_deleting() || self.lacking(&blocks_of(&node)).is_empty() {
             return Ok(());
         }
         let Some(blocks) = self.reserve(node.name()) else {
@@ -120,7 +119,7 @@ impl Controller for NodeIpam {
             )));
         };
         let spec = json!({"podCIDR": blocks[0], "podCIDRs": blocks});
-        let patch = Patch::Strategic(json!({"metadata": {"uid": node.uid()}, "spec": spec}));
+        let patch = Patch::Merge(json!({"metadata": {"uid": node.uid()}, "spec": spec}));
         match self
             .context
             .client
@@ -145,22 +144,38 @@ impl Controller for NodeIpam {
 }
 
 impl NodeIpam {
-    /// One free block per address family, remembered under the node's name; none if one family has run out.
+    /// The cluster's ranges, with their numbers, of whose families none of these blocks is. A node with blocks of a foreign
+    /// family lacks nothing: others manage it.
+    fn lacking(&self, blocks: &[impl AsRef<str>]) -> Vec<(usize, AddressBlock)> {
+        let all = &self.context.options.cluster_cidrs;
+        let has = |range: &AddressBlock| {
+            let mut blocks = blocks.iter();
+            blocks.any(|block| block.as_ref().contains(':') == range.address.is_ipv6())
+        };
+        if !blocks.is_empty() && !all.iter().any(has) {
+            return Vec::new();
+        }
+        let all = all.iter().copied().enumerate();
+        all.filter(|(_, range)| !has(range)).collect()
+    }
+
+    /// The node's blocks and a free one of each family that it lacks, remembered under its name; none if a family has run out.
     fn reserve(&self, node: &str) -> Option<Vec<String>> {
         let mut blocks = self.blocks.lock();
-        if let Some(given) = blocks.of_node.get(node) {
-            return Some(given.clone());
+        let given = blocks.of_node.get(node).cloned().unwrap_or_default();
+        let lacking = self.lacking(&given);
+        if lacking.is_empty() {
+            return Some(given);
         }
         let options = &self.context.options;
-        let ranges = options.cluster_cidrs.iter().enumerate();
-        let found = ranges.map(|(range, cluster)| {
+        let found = lacking.into_iter().map(|(range, cluster)| {
             let prefix = match cluster.address.is_ipv4() {
                 true => options.node_cidr_mask_ipv4,
                 false => options.node_cidr_mask_ipv6,
             };
-            blocks.find(range, *cluster, prefix)
+            blocks.find(range, cluster, prefix)
         });
-        let found: Vec<String> = found.collect::<Option<_>>()?;
+        let found = [given, found.collect::<Option<_>>()?].concat();
         blocks.set(node, found.clone());
         Some(found)
     }

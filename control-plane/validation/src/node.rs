@@ -127,7 +127,9 @@ fn change(object: &Value, old: &Value, errors: &mut Errors) {
     };
     let cidrs = |object: &Value| object.list(&["spec", "podCIDRs"]).to_vec();
     let (new, before) = (cidrs(object), cidrs(old));
-    if !before.is_empty() && new.len() != before.len() {
+    // Unlike upstream, a node may gain the second family, so that a running cluster can become dual-stack.
+    let gains_family = before.len() == 1 && new.len() == 2 && new[0] == before[0];
+    if !before.is_empty() && new.len() != before.len() && !gains_family {
         keep("podCIDRs", "podCIDR");
     } else {
         let changed = new.iter().zip(&before).filter(|(new, old)| new != old);

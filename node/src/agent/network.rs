@@ -38,6 +38,10 @@ impl NodeAgent for Callbacks {
         self.recorder.service(service, reason, message);
     }
 
+    fn metrics(&self) -> String {
+        crate::metrics::text()
+    }
+
     fn observe_proxy_sync(&self, duration: Duration) {
         metrics::proxy_synced(duration);
     }
@@ -50,11 +54,22 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
         config: Config {
             node_name: config.node_name.clone(),
             agent_dir: config.data_dir.clone(),
-            cluster_cidr: config.cluster_cidr.clone(),
-            service_cidr: config.service_cidr.clone(),
-            cluster_dns: config.cluster_dns,
+            node_ips: config.node_ips.clone(),
+            node_external_ips: config.node_external_ips.clone(),
+            interface: config.interface.clone(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            service_cidrs: config.service_cidrs.clone(),
+            cluster_dns: config.cluster_dns.clone(),
+            resolv_conf: config.resolv_conf.clone(),
+            backend: config.backend,
+            service_proxy: config.service_proxy,
+            network_policy: config.network_policy,
+            dns: config.dns,
+            load_balancer: config.load_balancer,
+            proxy_metrics_address: config.proxy_metrics_address,
             cluster_domain: config.cluster_domain.clone(),
-            pod_network: config.container_runtime_endpoint.is_none(),
+            pod_network: config.container_runtime_endpoint.is_none()
+                && config.backend != node_network::Backend::None,
             proxy_mode: config.proxy_mode,
             proxy_healthz_port: config.proxy_healthz_port,
         },
@@ -67,6 +82,7 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
         }),
         local_node: agent.registrar.own.subscribe(),
         services: agent.services.clone(),
+        policy_gate: agent.policy_gate.clone(),
         host_ports,
     };
     node_network::start(&agent.tasks.tracker, network, &agent.tasks.stop);

@@ -1,48 +1,34 @@
 //! How the cluster's agents are set up: read from the cluster once, kept on disk for later starts, and watched with its CA.
 
-use std::net::IpAddr;
+use std::path::Path;
 use std::pin::pin;
 
+use cluster_settings::{ClusterSettings, Invalid};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::watch_object;
 use kube::{Api, Client};
 use node_io::WatchBackoff;
-use serde::{Deserialize, Serialize};
 
+use super::files::Files;
 use super::join::RETRY;
-use super::{EnrollError, Enrolled, SETTINGS};
+use super::{EnrollError, Enrolled, PKI, SETTINGS};
 use crate::agent::healthz::startup_check;
 use crate::agent::tasks::Tasks;
 use crate::api;
-use crate::config::AgentConfig;
 use crate::error::AgentError;
 
 /// The CAs to trust, PEM; the one that signs comes first.
 const CA_SETTING: &str = "cluster-ca";
 
-/// How the cluster's agents are set up. The names are the keys of the ConfigMap.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) struct ClusterSettings {
-    cluster_cidr: String,
-    service_cidr: String,
-    cluster_dns: IpAddr,
-    cluster_domain: String,
+fn settings_in(map: &ConfigMap) -> Result<ClusterSettings, Invalid> {
+    map.data.clone().unwrap_or_default().try_into()
 }
 
-impl ClusterSettings {
-    pub(crate) fn apply_to(&self, config: &mut AgentConfig) {
-        config.cluster_dns = Some(self.cluster_dns);
-        config.cluster_domain.clone_from(&self.cluster_domain);
-        config.cluster_cidr.clone_from(&self.cluster_cidr);
-        config.service_cidr.clone_from(&self.service_cidr);
-    }
-
-    fn of(map: &ConfigMap) -> serde_json::Result<Self> {
-        serde_json::from_value(serde_json::to_value(&map.data)?)
-    }
+/// The cluster's settings as the node with that directory saw them last.
+pub fn saved_settings(agent_dir: &Path) -> Option<ClusterSettings> {
+    Files::at(&agent_dir.join(PKI)).settings()
 }
 
 fn maps(client: &Client) -> Api<ConfigMap> {
@@ -72,7 +58,7 @@ impl Enrolled {
             format!("{}/{}", SETTINGS.0, SETTINGS.1),
         );
         loop {
-            match fetch(&client).await.map(|map| ClusterSettings::of(&map)) {
+            match fetch(&client).await.map(|map| settings_in(&map)) {
                 Ok(Ok(settings)) => {
                     check.pass();
                     // The task that watches them tries again.
@@ -126,7 +112,7 @@ impl Enrolled {
             tracing::info!("the cluster's CA has changed");
             self.ca_changed.notify_waiters();
         }
-        let settings = ClusterSettings::of(map).ok();
+        let settings = settings_in(map).ok();
         if let Some(new) = settings
             .as_ref()
             .filter(|_| settings != self.files.settings())

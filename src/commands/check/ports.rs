@@ -13,7 +13,8 @@ pub fn of(role: &Role) -> Vec<(&'static str, IpAddr, u16)> {
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let mut ports = Vec::new();
     if let Role::Server(args) = role {
-        let own = machine::advertised(args.advertise_address, args.bind_address).unwrap_or(any);
+        let own = machine::fixed_address(args.advertise_address, args.bind_address);
+        let own = own.or_else(|| args.address_search().find()).unwrap_or(any);
         ports.extend([
             ("https-port", args.bind_address, args.https_port),
             ("store-peer-port", own, args.store_peer_port),

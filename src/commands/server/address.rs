@@ -1,6 +1,6 @@
 //! The address that a master advertises: waited for at the start, and watched unless a flag fixes it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use health::Health;
 
@@ -12,7 +12,7 @@ use crate::machine;
 pub(super) async fn wait(args: &ServerArgs, health: &Health) -> IpAddr {
     machine::wait_until_assigned(args.bind_address, "--bind-address", health).await;
     let Some(address) = fixed(args) else {
-        return machine::wait_for_address(health).await;
+        return machine::wait_for_address(&args.address_search(), health).await;
     };
     // Only the store listens on it. Without that it may be a NAT gateway's.
     if args.store_peer_port != 0 || args.store_client_port != 0 {
@@ -26,7 +26,16 @@ pub(super) async fn changed(args: &ServerArgs, identified: &Identified) {
     if fixed(args).is_some() {
         return std::future::pending().await;
     }
-    machine::address_changed(identified.advertise_address, &identified.health).await;
+    let interface = args.agent.network_interface.clone();
+    machine::address_changed(identified.advertise_address, interface, &identified.health).await;
+}
+
+/// Where the API listens: `0.0.0.0` would leave out an IPv6 advertise address.
+pub(super) fn listen(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
+    match args.bind_address.is_unspecified() && advertised.is_ipv6() {
+        true => (Ipv6Addr::UNSPECIFIED, args.https_port).into(),
+        false => (args.bind_address, args.https_port).into(),
+    }
 }
 
 fn fixed(args: &ServerArgs) -> Option<IpAddr> {

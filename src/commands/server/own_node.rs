@@ -9,13 +9,13 @@ use tokio_util::sync::CancellationToken;
 use super::Identified;
 use crate::cli::ServerArgs;
 use crate::data_disk::{VOLUMES, check_links};
-use crate::masters::ClusterSettings;
+use crate::masters::settings::Current;
 
 /// Runs the agent until `stop`, again whenever it fails. None with `--disable-agent`.
 pub(super) fn start(
     args: &ServerArgs,
     identified: &Identified,
-    settings: &ClusterSettings,
+    settings: &Current,
     control_plane: &ControlPlane,
     stop: &CancellationToken,
 ) -> Result<Option<JoinHandle<()>>> {
@@ -45,11 +45,16 @@ pub(super) fn start(
 fn config(
     args: &ServerArgs,
     identified: &Identified,
-    settings: &ClusterSettings,
+    settings: &Current,
     control_plane: &ControlPlane,
 ) -> Result<AgentConfig> {
     let server = control_plane.local_address();
-    let node = control_plane.node_identity(&identified.node_name, &[identified.node_ip])?;
+    let addresses = [
+        vec![identified.node_ip],
+        args.agent.further_ips(args.node_ip.as_ref()),
+    ]
+    .concat();
+    let node = control_plane.node_identity(&identified.node_name, &addresses)?;
     // Files, so that renewed certificates are used without a restart.
     let identity = |files: &pki::KeyPairFiles| Identity {
         cert: Pem::Path(files.certificate.clone()),
@@ -65,10 +70,10 @@ fn config(
         args.data_dir.join("agent"),
     );
     args.agent.configure(&mut config);
-    config.cluster_dns = Some(settings.cluster_dns);
-    config.cluster_domain = settings.cluster_domain.clone();
-    config.cluster_cidr = settings.cluster_cidr.clone();
-    config.service_cidr = settings.service_cidr.clone();
+    if let Some(addresses) = &args.node_ip {
+        config.node_ips.clone_from(&addresses.0);
+    }
+    config.settings = Some(settings.clone());
     config.health = identified.node_health.clone();
     Ok(config)
 }

@@ -7,10 +7,11 @@ use serde_json::Value;
 use crate::version::Version;
 
 const V0_2: Version = Version::new(0, 2, 0);
+const V0_3: Version = Version::new(0, 3, 0);
 
 /// Since when objects take effect, where they are listed, and a field that those have which count.
 #[rustfmt::skip]
-const FEATURES: [(Version, &str, &str); 8] = [
+const FEATURES: [(Version, &str, &str); 10] = [
     (V0_2, "/api/v1/persistentvolumes", "/spec/claimRef"),
     (V0_2, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", ""),
     (V0_2, "/apis/apiregistration.k8s.io/v1/apiservices", "/spec/service/name"),
@@ -19,6 +20,8 @@ const FEATURES: [(Version, &str, &str); 8] = [
     (V0_2, "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", ""),
     (V0_2, "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings", ""),
     (V0_2, "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings", ""),
+    (V0_3, "/apis/networking.k8s.io/v1/networkpolicies", ""),
+    (V0_3, "/apis/networking.k8s.io/v1/servicecidrs", "/spec/cidrs/1"),
 ];
 
 /// Refuses a way back on which something would stop working.

@@ -4,6 +4,7 @@ use api_machinery::Status;
 use async_trait::async_trait;
 use auth::UserInfo;
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use http::{HeaderMap, Method};
 use serde_json::Value;
 
@@ -50,4 +51,9 @@ pub trait Extension: Send + Sync + 'static {
 
     /// Returns the JSON for the response.
     async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status>;
+
+    /// Returns lines of JSON for `GET` of the path itself with `watch=true`. They end when the server stops.
+    async fn watch(&self) -> Result<BoxStream<'static, Bytes>, Status> {
+        Err(Status::method_not_allowed())
+    }
 }

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::Status;
+use futures::StreamExt;
 use http::StatusCode;
 use serde_json::json;
 
 use crate::aggregator;
-use crate::endpoints::body::RequestBody;
+use crate::endpoints::body::{RequestBody, ResponseBody};
 use crate::endpoints::negotiation::{Accepted, Offered};
-use crate::endpoints::{Context, Response};
+use crate::endpoints::{Context, JSON, Response};
 use crate::handlers::Core;
 use crate::handlers::extension::{Extension, ExtensionRequest};
 
@@ -46,6 +47,9 @@ const TABLE: &[(&str, Handler)] = &[
 /// 404 for paths without a handler, 405 for methods other than GET.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
     if let Some((extension, rest)) = extension(core, &cx.info.path) {
+        if cx.query.watch && cx.info.verb == "get" && rest.is_empty() {
+            return watch(core, &cx, extension.as_ref()).await;
+        }
         let request = ExtensionRequest {
             user: &cx.user,
             method: &cx.method,
@@ -102,6 +106,18 @@ fn extension<'a>(core: &'a Core, path: &'a str) -> Option<(&'a Arc<dyn Extension
         let below = rest.is_empty() || rest.starts_with('/');
         below.then(|| (extension, rest.trim_matches('/')))
     })
+}
+
+/// It counts among the user's watches.
+async fn watch(core: &Core, cx: &Context, extension: &dyn Extension) -> Result<Response, Status> {
+    let seat = core.flow.stream(&cx.user.name, true)?;
+    let lines = extension.watch().await?.map(move |lines| {
+        let _ends_with_the_stream = &seat;
+        Ok(lines)
+    });
+    let lines = lines.take_until(core.stop.clone().cancelled_owned());
+    let body = ResponseBody::Stream(Box::pin(lines));
+    Ok(Response::new(StatusCode::OK, JSON, body))
 }
 
 fn index(core: &Core) -> Response {

@@ -1,18 +1,45 @@
 //! The part of the configuration that handlers read.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 /// Facts about this server that handlers report.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// `host:port` under which clients reach this server, for `/api`.
     pub advertise_address: SocketAddr,
-    /// Services' addresses: network and prefix length.
+    /// Services' addresses of the primary family: network and prefix length.
     pub service_cidr: (IpAddr, u8),
+    /// What else Services are given, which may change while the server runs.
+    pub service_ranges: SharedServiceRanges,
     /// `gitVersion` of `/version`.
     pub version: String,
     /// `gitCommit` of `/version`.
     pub commit: String,
+}
+
+/// [`ServiceRanges`] that whoever started the server can replace.
+pub type SharedServiceRanges = Arc<RwLock<ServiceRanges>>;
+
+/// The ranges for Services that a running cluster can change.
+#[derive(Clone, Debug)]
+pub struct ServiceRanges {
+    /// Addresses of the second family, in a dual-stack cluster.
+    pub secondary_cidr: Option<(IpAddr, u8)>,
+    /// The ports that Services may have on nodes.
+    pub node_ports: RangeInclusive<u16>,
+}
+
+impl Default for ServiceRanges {
+    fn default() -> Self {
+        Self {
+            secondary_cidr: None,
+            node_ports: 30000..=32767,
+        }
+    }
 }
 
 /// Returns a document's current content.

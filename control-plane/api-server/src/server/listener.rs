@@ -80,7 +80,7 @@ pub(crate) async fn serve(
             accepted = listener.accept() => accepted,
         };
         let (stream, remote) = match accepted {
-            Ok((stream, address)) => (stream, address.ip()),
+            Ok((stream, address)) => (stream, address.ip().to_canonical()),
             Err(error) => {
                 // Others took the files that were left: some will close.
                 if warned.is_none_or(|at| at.elapsed() > ACCEPT_WARNING_INTERVAL) {

@@ -28,20 +28,28 @@ fn key(address: IpAddr) -> Bytes {
     Bytes::from(format!("{PREFIX}{address}"))
 }
 
-/// The address that a Service has or asks for, or the text that is no address; none if it wants none.
-fn own(service: &Value) -> Option<Result<IpAddr, &str>> {
-    let text = match service.text(&["spec", "clusterIP"]) {
-        "" => service
-            .list(&["spec", "clusterIPs"])
-            .first()
-            .and_then(Value::as_str)
-            .unwrap_or_default(),
-        text => text,
-    };
-    match text {
-        "" | "None" => None,
-        text => Some(text.parse().map_err(|_| text)),
+/// The addresses that a Service has or asks for, or the texts that are none.
+fn own(service: &Value) -> Vec<Result<IpAddr, &str>> {
+    let list = service.list(&["spec", "clusterIPs"]).iter();
+    let mut texts: Vec<&str> = list.filter_map(Value::as_str).collect();
+    match service.text(&["spec", "clusterIP"]) {
+        "" => {}
+        first => drop(texts.splice(..texts.len().min(1), [first])),
     }
+    let texts = texts.into_iter().filter(|t| !matches!(*t, "" | "None"));
+    texts.map(|text| text.parse().map_err(|_| text)).collect()
+}
+
+fn held(service: &Value) -> Vec<IpAddr> {
+    let addresses = own(service).into_iter().flatten();
+    addresses.filter(|_| needs_address(service)).collect()
+}
+
+/// The cluster's own ranges, that of the primary family first.
+fn cidrs(core: &Core) -> Vec<(IpAddr, u8)> {
+    let secondary = core.settings.service_ranges.read().secondary_cidr;
+    let primary = [core.settings.service_cidr].into_iter();
+    primary.chain(secondary).collect()
 }
 
 fn is_headless(service: &Value) -> bool {
@@ -52,54 +60,36 @@ fn is_headless(service: &Value) -> bool {
     service.text(&["spec", "clusterIP"]) == "None" || first == Some("None")
 }
 
-/// Takes an address for `new`, gives back the one of `old` that it no longer has.
+/// Takes addresses for `new`, gives back those of `old` that it no longer has.
 pub(super) fn plan(
     core: &Core,
     old: Option<&Value>,
     new: &mut Value,
     extra_ops: &mut ExtraOps,
 ) -> Result<(), Status> {
-    let held = old
-        .filter(|o| needs_address(o))
-        .and_then(own)
-        .and_then(Result::ok);
-    let release = |extra_ops: &mut ExtraOps| {
-        if let Some(held) = held {
-            extra_ops.ops.push(Op::Delete { key: key(held) });
+    let before = old.map(held).unwrap_or_default();
+    let mut after = Vec::new();
+    if needs_address(new) {
+        let cidrs = cidrs(core);
+        let configured: Vec<_> = cidrs.iter().map(|cidr| families::of(cidr.0)).collect();
+        families::settle(new, old, &configured)?;
+        let mut texts = vec!["None".to_owned()];
+        if !is_headless(new) {
+            after = choose(core, &cidrs, new, &before)?;
+            texts = after.iter().map(IpAddr::to_string).collect();
         }
-    };
-    if !needs_address(new) {
-        release(extra_ops);
+        new.set(&["spec", "clusterIP"], json!(texts.first()));
+        new.set(&["spec", "clusterIPs"], json!(texts));
+    } else {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             new.remove_field(&["spec", field]);
         }
-        return Ok(());
     }
-    let (network, _) = core.settings.service_cidr;
-    let family = if network.is_ipv4() { "IPv4" } else { "IPv6" };
-    families::settle(new, old, family)?;
-    if is_headless(new) {
-        release(extra_ops);
-        new.set(&["spec", "clusterIP"], "None");
-        new.set(&["spec", "clusterIPs"], json!(["None"]));
-        return Ok(());
-    }
-    let address = match own(new) {
-        Some(Ok(address)) if held == Some(address) => address,
-        Some(Ok(address)) => {
-            check(core, new, address)?;
-            address
-        }
-        // What is no address is refused by validation; this is for those who skip it.
-        Some(Err(text)) => return Err(refused(new, text, "must be a valid IP address")),
-        None => free(core).ok_or_else(|| {
-            Status::internal_error("failed to allocate a serviceIP: range is full")
-        })?,
-    };
-    new.set(&["spec", "clusterIP"], address.to_string());
-    new.set(&["spec", "clusterIPs"], json!([address.to_string()]));
-    if held != Some(address) {
-        release(extra_ops);
+    let gone = before.iter().filter(|address| !after.contains(address));
+    extra_ops
+        .ops
+        .extend(gone.map(|address| Op::Delete { key: key(*address) }));
+    for &address in after.iter().filter(|address| !before.contains(address)) {
         extra_ops.compares.push(Compare::ModRevision {
             key: key(address),
             revision: 0,
@@ -114,11 +104,35 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Gives the address of a Service back.
+/// An address for each family of the Service: the one that it has or asks for, or else a free one.
+fn choose(
+    core: &Core,
+    cidrs: &[(IpAddr, u8)],
+    service: &Value,
+    before: &[IpAddr],
+) -> Result<Vec<IpAddr>, Status> {
+    let given = own(service);
+    let of_family = |(index, family): (usize, &Value)| {
+        let cidr = cidrs.iter().find(|cidr| *family == families::of(cidr.0));
+        let cidr = cidr.copied().unwrap_or(core.settings.service_cidr);
+        match given.get(index) {
+            Some(Ok(address)) if before.contains(address) => Ok(*address),
+            Some(Ok(address)) => check(core, cidr, service, *address).map(|()| *address),
+            // What is no address is refused by validation; this is for those who skip it.
+            Some(Err(text)) => Err(refused(service, text, "must be a valid IP address")),
+            None => free(core, cidr).ok_or_else(|| {
+                Status::internal_error("failed to allocate a serviceIP: range is full")
+            }),
+        }
+    };
+    let families = service.list(&["spec", "ipFamilies"]).iter();
+    families.enumerate().map(of_family).collect()
+}
+
+/// Gives the addresses of a Service back.
 pub(super) fn release(old: &Value, extra_ops: &mut ExtraOps) {
-    if let Some(Ok(address)) = own(old).filter(|_| needs_address(old)) {
-        extra_ops.ops.push(Op::Delete { key: key(address) });
-    }
+    let keys = held(old).into_iter().map(key);
+    extra_ops.ops.extend(keys.map(|key| Op::Delete { key }));
 }
 
 fn refused(service: &Value, address: &str, why: &str) -> Status {
@@ -130,14 +144,14 @@ fn refused(service: &Value, address: &str, why: &str) -> Status {
     )
 }
 
-fn check(core: &Core, service: &Value, address: IpAddr) -> Result<(), Status> {
+fn check(core: &Core, cidr: (IpAddr, u8), service: &Value, address: IpAddr) -> Result<(), Status> {
     let is_inside = |range: &Range| {
         let offset = number(address).checked_sub(range.first);
         offset.is_some_and(|o| o < range.size)
     };
-    let same_family = address.is_ipv4() == core.settings.service_cidr.0.is_ipv4();
-    if !same_family || !ranges(core).iter().any(is_inside) {
-        let (network, length) = core.settings.service_cidr;
+    let same_family = address.is_ipv4() == cidr.0.is_ipv4();
+    if !same_family || !ranges(core, cidr).iter().any(is_inside) {
+        let (network, length) = cidr;
         let why = format!(
             "the provided IP ({address}) is not in the valid range. The range of valid IPs is {network}/{length}"
         );
@@ -166,8 +180,7 @@ struct Range {
 }
 
 /// What addresses are taken from: the cluster's own range, then further ServiceCIDRs of its family that are ready.
-fn ranges(core: &Core) -> Vec<Range> {
-    let (network, length) = core.settings.service_cidr;
+fn ranges(core: &Core, (network, length): (IpAddr, u8)) -> Vec<Range> {
     let mut ranges = vec![range(network, length)];
     let further = core.caches.by_prefix(CIDRS).filter(|cache| cache.len() > 1);
     let Some(cache) = further else { return ranges };
@@ -210,15 +223,15 @@ fn range(network: IpAddr, length: u8) -> Range {
     }
 }
 
-fn free(core: &Core) -> Option<IpAddr> {
-    ranges(core).iter().find_map(|range| free_in(core, range))
+fn free(core: &Core, cidr: (IpAddr, u8)) -> Option<IpAddr> {
+    let mut ranges = ranges(core, cidr).into_iter();
+    ranges.find_map(|range| free_in(core, &range, cidr.0.is_ipv4()))
 }
 
 /// A free address: from the upper part of the range first, which leaves the lower to those who choose for themselves.
-fn free_in(core: &Core, range: &Range) -> Option<IpAddr> {
+fn free_in(core: &Core, range: &Range, is_ipv4: bool) -> Option<IpAddr> {
     let &Range { first, size } = range;
     let lower = (size / 16).clamp(16, 256).min(size);
-    let is_ipv4 = core.settings.service_cidr.0.is_ipv4();
     let mut random = rand::rng();
     if lower < size {
         for _ in 0..RANDOM_TRIES {
@@ -266,7 +279,7 @@ fn object(address: IpAddr, service: &Value) -> Value {
             "uid": api_machinery::new_uid(),
             "creationTimestamp": format_time(Timestamp::now()),
             "labels": {
-                "ipaddress.kubernetes.io/ip-family": if address.is_ipv4() { "IPv4" } else { "IPv6" },
+                "ipaddress.kubernetes.io/ip-family": families::of(address),
                 "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
             },
         },

@@ -1,18 +1,26 @@
 //! The families of a Service's addresses: those that it asks for, as far as the cluster has them.
 //!
-//! A cluster has addresses of one family. Only a Service without address and selector may name both: what stands behind it
-//! is elsewhere.
+//! Only a Service without address and selector may name a family that the cluster lacks: what stands behind it is elsewhere.
+//!
+//! Upstream: `pkg/registry/core/service/storage/alloc.go`.
+
+use std::net::IpAddr;
 
 use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, Status};
 use serde_json::Value;
 
 const SINGLE: &str = "SingleStack";
 
-/// Fills in the family (`own` is the cluster's) and the policy of a Service that has an address or wants none.
+/// The family of an address, as the API names it.
+pub(super) fn of(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+/// Fills in the families and the policy of a Service that has an address or wants none. `own` are the cluster's, the primary first.
 ///
 /// # Errors
 /// 422 for families that the cluster does not have.
-pub(super) fn settle(service: &mut Value, old: Option<&Value>, own: &str) -> Result<(), Status> {
+pub(super) fn settle(service: &mut Value, old: Option<&Value>, own: &[&str]) -> Result<(), Status> {
     let is_free = is_free(service);
     if old.is_some_and(|old| self::is_free(old) == is_free && is_settled(service, old)) {
         return Ok(());
@@ -20,32 +28,30 @@ pub(super) fn settle(service: &mut Value, old: Option<&Value>, own: &str) -> Res
     let default = if is_free { "RequireDualStack" } else { SINGLE };
     service.set_default(&["spec", "ipFamilyPolicy"], default);
     let is_single = service.text(&["spec", "ipFamilyPolicy"]) == SINGLE;
-    let given = service.list(&["spec", "ipFamilies"]).to_vec();
-    let before = old.map_or(&[][..], |old| old.list(&["spec", "ipFamilies"]));
-    let families = match is_single && given.len() > 1 && given == before {
+    let old = old.unwrap_or(&Value::Null);
+    for field in ["clusterIPs", "ipFamilies"] {
         // To say `SingleStack` is enough to give the second up.
-        true => given[..1].to_vec(),
-        false => given,
-    };
+        let given = service.list(&["spec", field]);
+        if is_single && given.len() > 1 && given == old.list(&["spec", field]) {
+            let first = given[..1].to_vec();
+            service.set(&["spec", field], first);
+        }
+    }
     let mut errors = FieldErrors::new();
-    contradictions(service, &families, before, own, &mut errors);
+    contradictions(service, old, &mut errors);
+    let mut families = with_those_of_addresses(service, own, &mut errors);
     if errors.is_empty() && !is_free {
         missing(service, &families, own, &mut errors);
     }
     if !errors.is_empty() {
         return Err(Status::invalid("", "Service", service.name(), &errors));
     }
-    let mut families = match families.is_empty() {
-        true => vec![own.into()],
-        false => families,
-    };
-    if is_free && !is_single && families.len() == 1 {
-        let other = if families[0] == "IPv4" {
-            "IPv6"
-        } else {
-            "IPv4"
-        };
-        families.push(other.into());
+    if families.is_empty() {
+        families.push(own[0].into());
+    }
+    if (is_free || own.len() == 2) && !is_single && families.len() == 1 {
+        let is_ipv4 = families[0] == "IPv4";
+        families.push(if is_ipv4 { "IPv6" } else { "IPv4" }.into());
     }
     service.set(&["spec", "ipFamilies"], families);
     Ok(())
@@ -53,7 +59,8 @@ pub(super) fn settle(service: &mut Value, old: Option<&Value>, own: &str) -> Res
 
 /// Whether a Service has the families that it had; they were right then.
 fn is_settled(service: &Value, old: &Value) -> bool {
-    ["ipFamilyPolicy", "ipFamilies"].iter().all(|field| {
+    let fields = ["ipFamilyPolicy", "ipFamilies", "clusterIPs"];
+    fields.iter().all(|field| {
         let value = service.field(&["spec", field]);
         value.is_some() && value == old.field(&["spec", field])
     })
@@ -66,52 +73,50 @@ fn is_free(service: &Value) -> bool {
 }
 
 /// What a Service says that does not go together.
-fn contradictions(
-    service: &Value,
-    families: &[Value],
-    before: &[Value],
-    own: &str,
-    errors: &mut FieldErrors,
-) {
-    let path = FieldPath::root("spec");
-    let ips = service.list(&["spec", "clusterIPs"]);
+fn contradictions(service: &Value, old: &Value, errors: &mut FieldErrors) {
+    let path = FieldPath::root("spec.ipFamilyPolicy");
     let policy = service.text(&["spec", "ipFamilyPolicy"]);
-    let mut refuse = |why: &str| {
-        errors.push(FieldError::invalid(
-            &path.child("ipFamilyPolicy"),
-            policy,
-            why,
-        ));
-    };
-    let both = "must be 'RequireDualStack' or 'PreferDualStack' when multiple";
-    if policy != SINGLE && !families.is_empty() && families.len() < before.len() {
-        refuse("must be 'SingleStack' to release the secondary IP family");
-    }
-    if policy == SINGLE && ips.len() == 2 {
-        refuse(&format!("{both} cluster IPs are specified"));
-    }
-    if policy == SINGLE && families.len() == 2 {
-        refuse(&format!("{both} IP families are specified"));
-    }
-    let list = path.child("clusterIPs");
-    let texts = ips
-        .iter()
-        .map(|ip| ip.as_str().unwrap_or_default())
-        .enumerate();
-    for (i, ip) in texts.skip(families.len()).filter(|(_, ip)| *ip != "None") {
-        let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
-        if family != own {
-            let why = format!("{family} is not configured on this cluster");
-            errors.push(FieldError::invalid(&list.index(i), ips, why));
-        }
+    for (field, one, several) in [
+        ("clusterIPs", "cluster IP", "cluster IPs"),
+        ("ipFamilies", "IP family", "IP families"),
+    ] {
+        let count = |service: &Value| service.list(&["spec", field]).len();
+        let why = match (policy == SINGLE, count(service)) {
+            (true, 2) => format!(
+                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {several} are specified"
+            ),
+            (false, 1) if count(old) > 1 => {
+                format!("must be 'SingleStack' to release the secondary {one}")
+            }
+            _ => continue,
+        };
+        errors.push(FieldError::invalid(&path, policy, why));
     }
 }
 
+/// The families that a Service names, then those of its further addresses.
+fn with_those_of_addresses(service: &Value, own: &[&str], errors: &mut FieldErrors) -> Vec<Value> {
+    let mut families = service.list(&["spec", "ipFamilies"]).to_vec();
+    let ips = service.list(&["spec", "clusterIPs"]);
+    let path = FieldPath::root("spec.clusterIPs");
+    for (i, ip) in ips.iter().enumerate().skip(families.len()) {
+        match ip.as_str().and_then(|ip| ip.parse().ok()).map(of) {
+            Some(family) if own.contains(&family) => families.push(family.into()),
+            Some(family) => {
+                let why = format!("{family} is not configured on this cluster");
+                errors.push(FieldError::invalid(&path.index(i), ips, why));
+            }
+            None => {}
+        }
+    }
+    families
+}
+
 /// What a Service asks for that the cluster does not have.
-fn missing(service: &Value, families: &[Value], own: &str, errors: &mut FieldErrors) {
+fn missing(service: &Value, families: &[Value], own: &[&str], errors: &mut FieldErrors) {
     let path = FieldPath::root("spec");
     let policy = service.text(&["spec", "ipFamilyPolicy"]);
-    if policy == "RequireDualStack" {
+    if policy == "RequireDualStack" && own.len() < 2 {
         let why = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid(
             &path.child("ipFamilyPolicy"),
@@ -120,13 +125,11 @@ fn missing(service: &Value, families: &[Value], own: &str, errors: &mut FieldErr
         ));
     }
     let list = path.child("ipFamilies");
-    for (i, family) in families
-        .iter()
-        .enumerate()
-        .filter(|(_, family)| *family != own)
-    {
-        let why = "not configured on this cluster";
-        errors.push(FieldError::invalid(&list.index(i), family, why));
+    for (i, family) in families.iter().enumerate() {
+        if !own.iter().any(|own| family == own) {
+            let why = "not configured on this cluster";
+            errors.push(FieldError::invalid(&list.index(i), family, why));
+        }
     }
 }
 
@@ -144,7 +147,7 @@ mod tests {
                 service["spec"]["ipFamilies"]
             ])
         };
-        match settle(&mut service, None, "IPv4") {
+        match settle(&mut service, None, &["IPv4"]) {
             Ok(()) => Ok(spec(&service)),
             Err(status) => Err(status.message),
         }
@@ -198,6 +201,32 @@ mod tests {
         ] {
             let message = settled(spec).unwrap_err();
             assert!(message.ends_with(expected), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_dual_stack_cluster_gives_and_takes_the_second_family() {
+        let (v4, both) = (json!(["IPv4"]), json!(["IPv4", "IPv6"]));
+        let ips = json!(["10.43.0.9", "fd43::9"]);
+        let prefer = "PreferDualStack";
+        let spec = |policy: &str, families: &Value, ips: &Value| json!({"ipFamilyPolicy": policy, "ipFamilies": families, "clusterIPs": ips});
+        let (first, none) = (json!([ips[0]]), json!([]));
+        #[rustfmt::skip]
+        let cases = [
+            (None, json!({}), Some(&v4)),
+            (None, json!({"ipFamilyPolicy": prefer}), Some(&both)),
+            (None, json!({"clusterIPs": ["fd43::9"]}), Some(&json!(["IPv6"]))),
+            (Some(spec(SINGLE, &v4, &first)), spec(prefer, &v4, &first), Some(&both)),
+            (Some(spec(prefer, &v4, &first)), spec(prefer, &v4, &first), Some(&v4)),
+            (Some(spec(prefer, &both, &ips)), spec(SINGLE, &both, &ips), Some(&v4)),
+            (Some(spec(prefer, &both, &ips)), spec(prefer, &none, &ips), Some(&both)),
+            (Some(spec(prefer, &both, &ips)), spec(prefer, &both, &first), None),
+        ];
+        for (old, spec, expected) in cases {
+            let (old, mut new) = (old.map(|spec| json!({"spec": spec})), json!({"spec": spec}));
+            let outcome = settle(&mut new, old.as_ref(), &["IPv4", "IPv6"]);
+            let families = outcome.ok().map(|()| &new["spec"]["ipFamilies"]);
+            assert_eq!(families, expected, "{old:?} to {new}");
         }
     }
 }

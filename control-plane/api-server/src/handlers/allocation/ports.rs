@@ -16,11 +16,12 @@ use crate::storage::scope::Scope;
 use crate::storage::store::{Compare, Op};
 
 const PREFIX: &str = "/registry/ranges/servicenodeports/";
-/// The ports that Services may have on nodes.
-const FIRST: i64 = 30000;
-const LAST: i64 = 32767;
-/// Below this, ports are left to those who choose for themselves, while others are free.
-const FIRST_RANDOM: i64 = FIRST + 86;
+
+/// The first and the last port that Services may have on nodes.
+fn range(core: &Core) -> (i64, i64) {
+    let ports = core.settings.service_ranges.read().node_ports.clone();
+    ((*ports.start()).into(), (*ports.end()).into())
+}
 
 fn key(port: i64) -> Bytes {
     Bytes::from(format!("{PREFIX}{port}"))
@@ -90,7 +91,7 @@ pub(super) fn plan(
                 .map(|(.., own)| *own);
             let own = match same {
                 Some(own) => own,
-                None => free(&mut taken)?,
+                None => free(core, &mut taken)?,
             };
             port.set(&["nodePort"], own);
             after.insert(own);
@@ -98,7 +99,7 @@ pub(super) fn plan(
         }
     }
     if wants_health_port(new) && new.number(&["spec", "healthCheckNodePort"]).unwrap_or(0) == 0 {
-        let own = free(&mut taken)?;
+        let own = free(core, &mut taken)?;
         new.set(&["spec", "healthCheckNodePort"], own);
         after.insert(own);
     }
@@ -139,10 +140,11 @@ fn check(core: &Core, service: &Value, port: i64) -> Result<(), Status> {
     let item = list.index(index);
     let path = item.child("nodePort");
     let refused = |why: &str| Err(invalid(service, FieldError::invalid(&path, port, why)));
-    if !(FIRST..=LAST).contains(&port) {
-        return refused(
-            "provided port is not in the valid range. The range of valid ports is 30000-32767",
-        );
+    let (first, last) = range(core);
+    if !(first..=last).contains(&port) {
+        return refused(&format!(
+            "provided port is not in the valid range. The range of valid ports is {first}-{last}"
+        ));
     }
     if used(core).contains(&port) {
         return refused("provided port is already allocated");
@@ -162,12 +164,15 @@ fn used(core: &Core) -> BTreeSet<i64> {
         .collect()
 }
 
-fn free(taken: &mut BTreeSet<i64>) -> Result<i64, Status> {
-    let mut random = rand::rng();
-    let start = random.random_range(FIRST_RANDOM..=LAST);
-    let candidates = (start..=LAST)
-        .chain(FIRST_RANDOM..start)
-        .chain(FIRST..FIRST_RANDOM);
+fn free(core: &Core, taken: &mut BTreeSet<i64>) -> Result<i64, Status> {
+    let (first, last) = range(core);
+    // Ports below this one are left to those who choose for themselves, while others are free.
+    let upper = match last - first + 1 {
+        ..=16 => first,
+        size => first + (size / 32).clamp(16, 128),
+    };
+    let start = rand::rng().random_range(upper..=last);
+    let candidates = (start..=last).chain(upper..start).chain(first..upper);
     let port = candidates.into_iter().find(|port| !taken.contains(port));
     let port =
         port.ok_or_else(|| Status::internal_error("failed to allocate a nodePort: range is full"))?;

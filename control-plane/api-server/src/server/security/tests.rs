@@ -45,6 +45,7 @@ impl Cluster {
             settings: Settings {
                 advertise_address: "127.0.0.1:6443".parse().expect("address"),
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
+                service_ranges: Default::default(),
                 version: "v1.36.0".into(),
                 commit: "test".into(),
             },

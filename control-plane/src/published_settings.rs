@@ -1,0 +1,82 @@
+//! The cluster's settings as objects: the ServiceCIDR `kubernetes`, the DNS Service, and the ConfigMap `kube-system/xebec-config`,
+//! from which agents set themselves up.
+
+use api_client::{Client, Patch};
+use api_machinery::Status;
+use cluster_settings::{ClusterSettings, Values};
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
+
+use crate::cluster_dns;
+use crate::config::ControlPlaneConfig;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "xebec-config";
+
+/// Makes the objects, or brings them up to date. Every master has the same settings, so they agree.
+///
+/// # Errors
+/// What the refused write says.
+pub async fn ensure(
+    client: &Client,
+    config: &ControlPlaneConfig,
+    ca_pem: &str,
+) -> Result<(), Status> {
+    let settings = config.settings();
+    add_service_family(client, &settings).await?;
+    cluster_dns::ensure(client, &settings).await?;
+    let wanted = config_map(settings, config, ca_pem);
+    match client.get::<ConfigMap>(Some(NAMESPACE), NAME).await {
+        Ok(found) if found.data == wanted.data => Ok(()),
+        Ok(mut found) => {
+            found.data = wanted.data;
+            client.update(&found).await.map(drop)
+        }
+        Err(status) if status.is_not_found() => match client.create(Some(NAMESPACE), &wanted).await
+        {
+            // Another master was faster.
+            Err(status) if status.is_already_exists() => Ok(()),
+            response => response.map(drop),
+        },
+        Err(status) => Err(status),
+    }
+}
+
+async fn add_service_family(client: &Client, settings: &ClusterSettings) -> Result<(), Status> {
+    let [primary, secondary] = settings.service_cidrs[..] else {
+        return Ok(());
+    };
+    let held = client.get::<ServiceCIDR>(None, "kubernetes").await?;
+    if held
+        .spec
+        .and_then(|spec| spec.cidrs)
+        .is_some_and(|cidrs| cidrs.len() > 1)
+    {
+        return Ok(());
+    }
+    let cidrs = [primary.to_string(), secondary.to_string()];
+    let patch = Patch::Merge(json!({"spec": {"cidrs": cidrs}}));
+    let patched = client.patch::<ServiceCIDR>(None, "kubernetes", "", &patch);
+    patched.await.map(drop)
+}
+
+fn config_map(settings: ClusterSettings, config: &ControlPlaneConfig, ca_pem: &str) -> ConfigMap {
+    let mut data = Values::from(settings);
+    let further = [
+        // When it changes, an agent can distinguish a Node that a restore has lost from one that was deleted.
+        ("store-cluster-id", format!("{:x}", config.store_cluster_id)),
+        // Agents pick up changes to it.
+        ("cluster-ca", ca_pem.to_owned()),
+    ];
+    data.extend(further.map(|(key, value)| (key.to_owned(), value)));
+    ConfigMap {
+        metadata: ObjectMeta {
+            name: Some(NAME.to_owned()),
+            ..ObjectMeta::default()
+        },
+        data: Some(data),
+        ..ConfigMap::default()
+    }
+}

@@ -1,0 +1,89 @@
+//! The settings that hold for a whole cluster: its address ranges and how its network is made. Pure.
+//!
+//! Flags, `cluster.json`, the store and the ConfigMap for nodes all have them as [`Values`].
+
+mod change;
+mod rules;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// Settings as text, by the names of their flags. Lists are joined by commas. What 0.2 lacks is left out while it has its default.
+pub type Values = BTreeMap<String, String>;
+
+/// A setting that is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("--{flag}: {why}")]
+pub struct Invalid {
+    flag: &'static str,
+    why: String,
+}
+
+fn refuse<T>(flag: &'static str, why: String) -> Result<T, Invalid> {
+    Err(Invalid { flag, why })
+}
+
+/// How packets reach the pods of other nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NetworkBackend {
+    Auto,
+    Routes,
+    Vxlan,
+    WireGuard,
+    None,
+}
+
+/// A cluster's settings. Lists of ranges and addresses have one entry for each family, the primary first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Values", into = "Values")]
+pub struct ClusterSettings {
+    pub cluster_cidrs: Vec<IpNet>,
+    pub service_cidrs: Vec<IpNet>,
+    pub cluster_dns: Vec<IpAddr>,
+    pub cluster_domain: String,
+    /// The prefix length of each node's part of the cluster CIDR.
+    pub node_cidr_mask_ipv4: u8,
+    pub node_cidr_mask_ipv6: u8,
+    pub backend: NetworkBackend,
+    pub service_proxy: bool,
+    pub network_policy: bool,
+    pub dns: bool,
+    pub service_lb: bool,
+    pub node_ports: RangeInclusive<u16>,
+    pub load_balancer_pool: Vec<RangeInclusive<IpAddr>>,
+    /// The address that moves between the masters.
+    pub api_vip: Option<IpAddr>,
+}
+
+impl ClusterSettings {
+    /// Whether the primary family is IPv6.
+    pub fn prefers_ipv6(&self) -> bool {
+        self.service_cidrs[0].addr().is_ipv6()
+    }
+
+    /// The address of the Service `default/kubernetes`.
+    pub fn api_address(&self) -> IpAddr {
+        nth(self.service_cidrs[0], 1)
+    }
+}
+
+/// A range's address with that number, wherever it falls.
+fn nth(cidr: IpNet, number: u8) -> IpAddr {
+    match cidr.network() {
+        IpAddr::V4(first) => IpAddr::V4(first.to_bits().saturating_add(number.into()).into()),
+        IpAddr::V6(first) => IpAddr::V6(first.to_bits().saturating_add(number.into()).into()),
+    }
+}
+
+/// A list as flags and [`Values`] have it.
+pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    texts.join(",")
+}

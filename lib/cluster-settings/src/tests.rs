@@ -1,0 +1,119 @@
+//! Tables of flags, with what they make or why they are refused.
+
+use super::*;
+
+const BOTH: &str = "cluster-cidr=10.42.0.0/16,fd42::/56";
+
+fn values(text: &str) -> Values {
+    let pairs = text.split_whitespace().filter_map(|f| f.split_once('='));
+    pairs.map(|(k, v)| (k.into(), v.into())).collect()
+}
+
+fn new(flags: &str) -> Result<ClusterSettings, Invalid> {
+    ClusterSettings::new(&values(flags), false)
+}
+
+#[test]
+fn a_default_cluster_is_stored_as_0_2_stores_it() {
+    let stored = "cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
+    assert_eq!(Values::from(new("").unwrap()), values(stored));
+}
+
+#[test]
+fn defaults_follow_the_families_and_all_survives_being_stored() {
+    #[rustfmt::skip]
+    let cases = [
+        ("service-cidr=10.96.0.7/12", "10.42.0.0/16 10.96.0.0/12 10.96.0.10"),
+        ("cluster-cidr=fd42::/56", "fd42::/56 fd00:43::/112 fd00:43::a"),
+        (BOTH, "10.42.0.0/16,fd42::/56 10.43.0.0/16,fd00:43::/112 10.43.0.10,fd00:43::a"),
+        ("service-cidr=fd43::/112,10.43.0.0/16 cluster-dns=fd43::53 disable=servicelb network-backend=none \
+          load-balancer-pool=192.0.2.0/28,fd01::1-fd01::9,192.0.2.99 service-node-port-range=20000+9 disable-kube-proxy=true",
+         "fd00:42::/56,10.42.0.0/16 fd43::/112,10.43.0.0/16 fd43::53,10.43.0.10"),
+    ];
+    for (flags, expected) in cases {
+        let settings = new(flags).unwrap();
+        let stored = Values::from(settings.clone());
+        let ranges: Vec<&str> = ["cluster-cidr", "service-cidr", "cluster-dns"]
+            .iter()
+            .map(|flag| &*stored[*flag])
+            .collect();
+        assert_eq!(ranges.join(" "), expected);
+        assert_eq!(stored.try_into(), Ok(settings));
+    }
+}
+
+#[test]
+fn wrong_settings_are_refused_by_their_flag() {
+    #[rustfmt::skip]
+    let cases = [
+        ("cluster-cidr=10.42.0.0", "--cluster-cidr: \"10.42.0.0\" is not a CIDR"),
+        ("cluster-cidr=", "--cluster-cidr: \"\" is not a CIDR"),
+        ("cluster-cidr=10.1.0.0/16,10.2.0.0/16", "--cluster-cidr: give at most one"),
+        ("cluster-cidr=10.0.0.0/8", "--service-cidr: 10.43.0.0/16 overlaps --cluster-cidr 10.0.0.0/8"),
+        ("cluster-cidr=127.0.0.0/16", "--cluster-cidr: 127.0.0.0/16 overlaps 127.0.0.0/8, which is reserved"),
+        ("service-cidr=fe80::/112", "--service-cidr: fe80::/112 overlaps fe80::/10"),
+        ("cluster-cidr=10.42.0.0/25", "--cluster-cidr: 10.42.0.0/25 is smaller than the /24"),
+        ("cluster-cidr=fd42::/80", "--cluster-cidr: fd42::/80 is smaller than the /64"),
+        ("node-cidr-mask-size-ipv4=31", "--node-cidr-mask-size-ipv4: /31 leaves no address"),
+        ("cluster-cidr=fd42::/56 service-cidr=10.43.0.0/16", "--service-cidr: 10.43.0.0/16 must have the same"),
+        ("cluster-cidr=fd42::/56,10.42.0.0/16 service-cidr=10.43.0.0/16,fd43::/112", "--service-cidr: 10.43.0.0/16,fd43::/112 must"),
+        ("service-cidr=10.43.0.0/30", "--cluster-dns: 10.43.0.10 is not inside"),
+        ("cluster-dns=10.44.0.10", "--cluster-dns: 10.44.0.10 is not inside"),
+        ("cluster-dns=10.43.0.10,fd43::a", "--cluster-dns: fd43::a is not inside"),
+        ("cluster-dns=10.43.0.1", "--cluster-dns: 10.43.0.1 is the network, broadcast or API"),
+        ("cluster-dns=10.43.255.255", "--cluster-dns: 10.43.255.255 is the network"),
+        ("service-node-port-range=0-9", "--service-node-port-range: \"0-9\" is not"),
+        ("service-node-port-range=9-8", "--service-node-port-range: \"9-8\" is not"),
+        ("service-node-port-range=65535+1", "--service-node-port-range: "),
+        ("network-backend=host-gw", "--network-backend: \"host-gw\" is not one of"),
+        ("load-balancer-pool=192.0.2.9-192.0.2.1", "--load-balancer-pool: \"192.0.2.9-192.0.2.1\" is not"),
+        ("load-balancer-pool=192.0.2.9-fd01::1", "--load-balancer-pool: \"192.0.2.9-fd01::1\" is not"),
+        ("load-balancer-pool=10.42.9.0/28", "--load-balancer-pool: 10.42.9.0-10.42.9.15 overlaps --cluster-cidr"),
+        ("load-balancer-pool=192.0.2.0/28,192.0.2.15", "--load-balancer-pool: 192.0.2.15-192.0.2.15 overlaps --load-balancer-pool"),
+        ("load-balancer-pool=fd01::/120", "--load-balancer-pool: fd01::-fd01::ff is of an address family"),
+    ];
+    for (flags, expected) in cases {
+        let error = new(flags).expect_err(flags).to_string();
+        assert!(error.starts_with(expected), "{flags}: {error}");
+    }
+    let inside = new("")
+        .unwrap()
+        .check_outside("node-ip", [10, 42, 0, 9].into());
+    let error = inside.unwrap_err().to_string();
+    assert!(error.starts_with("--node-ip: 10.42.0.9 is inside --cluster-cidr"));
+}
+
+#[test]
+fn a_start_changes_what_its_flags_changed() {
+    let (vxlan, routes) = ("network-backend=vxlan", "network-backend=routes");
+    let gains = &format!("{BOTH} node-cidr-mask-size-ipv6=80");
+    #[rustfmt::skip]
+    let cases: [(&str, &str, &str, Result<&str, &str>); 11] = [
+        // The cluster's, the master's previous flags, its flags now, the cluster's then.
+        ("", "", vxlan, Ok(vxlan)),
+        (vxlan, vxlan, "", Ok("")),
+        (vxlan, "", "", Ok(vxlan)),
+        (vxlan, routes, routes, Ok(vxlan)),
+        ("", "", gains, Ok(gains)),
+        (BOTH, "", "cluster-cidr=10.42.0.0/16", Ok(BOTH)),
+        ("", "", "cluster-cidr=fd42::/56,10.42.0.0/16", Err("cluster-cidr")),
+        (BOTH, "", "cluster-cidr=10.42.0.0/16,fd44::/56", Err("cluster-cidr")),
+        (BOTH, "", "node-cidr-mask-size-ipv6=80", Err("node-cidr-mask-size-ipv6")),
+        ("", "", "cluster-domain=other", Err("cluster-domain")),
+        ("", "", "load-balancer-pool=10.43.0.99", Err("load-balancer-pool")),
+    ];
+    for (cluster, before, flags, expected) in cases {
+        let cluster = new(cluster).unwrap();
+        let after = cluster.with_flags(&values(flags), &values(before));
+        let expected = expected.map(|flags| new(flags).unwrap());
+        assert_eq!(after.map_err(|error| error.flag), expected, "{flags}");
+    }
+}
+
+#[test]
+fn what_0_2_accepted_still_starts() {
+    let stored = "cluster-cidr=10.0.0.1/8 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
+    let cluster = ClusterSettings::try_from(values(stored)).unwrap();
+    let after = cluster.with_flags(&values(stored), &Values::new());
+    assert_eq!(after, Ok(cluster));
+}

@@ -1,0 +1,68 @@
+//! The cluster's settings in the agent's configuration, and the changes for which the agent starts again.
+
+use std::time::Duration;
+
+use cluster_settings::{ClusterSettings, NetworkBackend};
+use node_network::Backend;
+
+use crate::config::AgentConfig;
+
+/// How often a node that lacks an address of one of the cluster's families looks for it.
+const ADDRESS_POLL: Duration = Duration::from_secs(2);
+
+pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
+    config.cluster_cidrs.clone_from(&settings.cluster_cidrs);
+    config.service_cidrs.clone_from(&settings.service_cidrs);
+    config.cluster_dns.clone_from(&settings.cluster_dns);
+    config.cluster_domain.clone_from(&settings.cluster_domain);
+    config.backend = match settings.backend {
+        NetworkBackend::Auto => Backend::Auto,
+        NetworkBackend::Routes => Backend::Routes,
+        NetworkBackend::Vxlan => Backend::Vxlan,
+        NetworkBackend::WireGuard => Backend::WireGuard,
+        NetworkBackend::None => Backend::None,
+    };
+    config.service_proxy = settings.service_proxy;
+    config.network_policy = settings.network_policy;
+    config.dns = settings.dns;
+    config.load_balancer = settings.service_lb;
+    if lacks_family(config) {
+        let second = (config.second_address)(config.node_ip);
+        config.node_ips.extend(second);
+    }
+}
+
+/// On a master: applies its settings as they are now.
+pub(super) fn apply_masters(config: &mut AgentConfig) {
+    let settings = config.settings.as_mut();
+    if let Some(settings) = settings.map(|settings| settings.borrow_and_update().clone()) {
+        apply(&settings, config);
+    }
+}
+
+fn lacks_family(config: &AgentConfig) -> bool {
+    let mut cidrs = config.cluster_cidrs.iter();
+    cidrs.any(|cidr| {
+        let mut own = config.node_ips.iter();
+        !own.any(|address| address.is_ipv6() == cidr.addr().is_ipv6())
+    })
+}
+
+/// Returns when a master's settings have changed, or the machine has got the address that it lacked.
+pub(super) async fn outdated(config: &AgentConfig) {
+    let changed = async { config.settings.clone()?.changed().await.ok() };
+    let address = async {
+        while lacks_family(config) {
+            tokio::time::sleep(ADDRESS_POLL).await;
+            if let Some(address) = (config.second_address)(config.node_ip) {
+                return Some(address);
+            }
+        }
+        None
+    };
+    tokio::select! {
+        Some(()) = changed => tracing::info!("the cluster's settings have changed: restarting the agent"),
+        Some(address) = address => tracing::info!(%address, "this machine has a second address now: restarting the agent"),
+        else => std::future::pending().await,
+    }
+}

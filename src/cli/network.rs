@@ -1,0 +1,149 @@
+//! Flags for the cluster's address ranges and network, and lists of a node's addresses.
+
+use std::net::IpAddr;
+
+use clap::Args;
+use cluster_settings::{Values, joined};
+
+use super::{AgentArgs, Component, ServerArgs, host_name};
+use crate::machine::{self, Search};
+use crate::masters::settings;
+
+/// Flags of `xebec server` that hold for the whole cluster.
+#[derive(Args, Debug, Clone)]
+pub struct NetworkArgs {
+    /// CIDR of pod IPs, or an IPv4 and an IPv6 one for dual stack, the primary first [default: the cluster's, or 10.42.0.0/16 and
+    /// fd00:42::/56].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    cluster_cidr: Option<String>,
+    /// CIDR of Service IPs, one for each family [default: the cluster's, or 10.43.0.0/16 and fd00:43::/112].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    service_cidr: Option<String>,
+    /// Address of the cluster's DNS in each service CIDR [default: the cluster's, or the tenth address of each].
+    #[arg(long, value_name = "IP[,IP]")]
+    cluster_dns: Option<String>,
+    /// DNS domain of the cluster [default: the cluster's, or cluster.local].
+    #[arg(long, value_name = "DOMAIN", value_parser = host_name)]
+    cluster_domain: Option<String>,
+    /// Prefix length of each node's IPv4 pod CIDR [default: the cluster's, or 24].
+    #[arg(long, value_name = "BITS")]
+    node_cidr_mask_size_ipv4: Option<u8>,
+    /// Prefix length of each node's IPv6 pod CIDR [default: the cluster's, or 64].
+    #[arg(long, value_name = "BITS")]
+    node_cidr_mask_size_ipv6: Option<u8>,
+    /// How pods reach other nodes: `auto` uses routes where they work and VXLAN elsewhere, `wireguard` encrypts, `none` leaves the
+    /// pod network to another CNI provider [default: auto].
+    #[arg(long, value_name = "NAME", value_parser = ["auto", "routes", "vxlan", "wireguard", "none"])]
+    network_backend: Option<String>,
+    /// Do not run the service proxy on any node, because something else implements Services.
+    #[arg(long)]
+    disable_kube_proxy: bool,
+    /// Do not enforce NetworkPolicies.
+    #[arg(long)]
+    disable_network_policy: bool,
+    /// Ports for Services of type NodePort [default: 30000-32767].
+    #[arg(long, value_name = "FIRST-LAST")]
+    service_node_port_range: Option<String>,
+    /// Addresses for Services of type LoadBalancer, as comma-separated CIDRs or FIRST-LAST ranges [default: the nodes' addresses].
+    #[arg(long, value_name = "RANGES")]
+    load_balancer_pool: Option<String>,
+    /// Unused address of the masters' subnet at which one of them serves the API; it moves when that master fails.
+    #[arg(long, value_name = "IP")]
+    pub api_vip: Option<IpAddr>,
+}
+
+impl AgentArgs {
+    /// Where the node's address is looked for: in the cluster's primary family, or before it has joined in that of its master.
+    pub fn address_search(&self) -> Search {
+        let saved = node::saved_settings(&self.data_dir.join("agent"));
+        let is_ipv6 = saved.map(|settings| settings.prefers_ipv6());
+        Search {
+            is_ipv6: is_ipv6.unwrap_or_else(|| machine::has_only_ipv6(&self.server)),
+            interface: self.agent.network_interface.clone(),
+        }
+    }
+}
+
+impl ServerArgs {
+    /// Where the advertise address is looked for: in the cluster's primary family.
+    pub fn address_search(&self) -> Search {
+        let settings = settings::expected(self);
+        Search {
+            is_ipv6: settings.is_ok_and(|settings| settings.prefers_ipv6()),
+            interface: self.agent.network_interface.clone(),
+        }
+    }
+
+    /// Whether the addresses in these flags suggest an IPv6 cluster.
+    pub fn suggests_ipv6(&self) -> bool {
+        let own = machine::fixed_address(self.advertise_address, self.bind_address);
+        match own.or(self.node_ip.as_ref().map(Addresses::primary)) {
+            Some(address) => address.is_ipv6(),
+            None => self.join.as_deref().is_some_and(machine::has_only_ipv6),
+        }
+    }
+
+    /// The cluster settings that these flags name.
+    pub fn settings(&self) -> Values {
+        let flags = self.network.clone();
+        let switch = |is_set: bool| is_set.then(|| true.to_string());
+        let number = |bits: Option<u8>| bits.map(|bits| bits.to_string());
+        let parts = [
+            (Component::Coredns, "coredns"),
+            (Component::Servicelb, "servicelb"),
+        ];
+        let disabled = parts.iter().filter(|part| self.disable.contains(&part.0));
+        let disabled = joined(disabled.map(|part| part.1));
+        #[rustfmt::skip]
+        let values = [
+            ("cluster-cidr", flags.cluster_cidr),
+            ("service-cidr", flags.service_cidr),
+            ("cluster-dns", flags.cluster_dns),
+            ("cluster-domain", flags.cluster_domain),
+            ("node-cidr-mask-size-ipv4", number(flags.node_cidr_mask_size_ipv4)),
+            ("node-cidr-mask-size-ipv6", number(flags.node_cidr_mask_size_ipv6)),
+            ("network-backend", flags.network_backend),
+            ("disable-kube-proxy", switch(flags.disable_kube_proxy)),
+            ("disable-network-policy", switch(flags.disable_network_policy)),
+            ("disable", (!disabled.is_empty()).then_some(disabled)),
+            ("service-node-port-range", flags.service_node_port_range),
+            ("api-vip", flags.api_vip.map(|vip| vip.to_string())),
+            ("load-balancer-pool", flags.load_balancer_pool),
+        ];
+        let values = values.into_iter();
+        values
+            .filter_map(|(flag, value)| Some((flag.to_owned(), value?)))
+            .collect()
+    }
+}
+
+/// One address, or one of each family with the primary first.
+#[derive(Debug, Clone)]
+pub struct Addresses(pub Vec<IpAddr>);
+
+impl Addresses {
+    pub fn primary(&self) -> IpAddr {
+        self.0[0]
+    }
+}
+
+impl std::str::FromStr for Addresses {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let all = text.split(',').map(|item| item.trim().parse());
+        let all: Vec<IpAddr> = all.collect::<Result<_, _>>()?;
+        anyhow::ensure!(
+            all.len() == 1 || matches!(all[..], [a, b] if a.is_ipv4() != b.is_ipv4()),
+            "give at most one IPv4 and one IPv6 address"
+        );
+        let is_unfit = |address: &&IpAddr| {
+            let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+            address.is_unspecified() || address.is_multicast() || is_link_local
+        };
+        match all.iter().find(is_unfit) {
+            Some(address) => anyhow::bail!("other machines cannot reach a node at {address}"),
+            None => Ok(Self(all)),
+        }
+    }
+}

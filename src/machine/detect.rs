@@ -1,0 +1,141 @@
+//! Which of the machine's addresses is its own towards others, in either family.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+
+/// An address and the name of its interface.
+pub(super) type Assigned = (String, IpAddr);
+
+/// `IFA_F_TEMPORARY`, `IFA_F_DADFAILED`, `IFA_F_DEPRECATED` and `IFA_F_TENTATIVE`.
+const UNSTABLE: u32 = 0x01 | 0x08 | 0x20 | 0x40;
+
+/// Where an address is looked for if no flag names it.
+#[derive(Clone, Debug)]
+pub struct Search {
+    pub is_ipv6: bool,
+    /// `--network-interface`
+    pub interface: Option<String>,
+}
+
+impl Search {
+    /// The address of the given interface, or of the default route's, or else the only one. Nothing is sent.
+    pub fn find(&self) -> Option<IpAddr> {
+        self.assigned().map(|(_, address)| address)
+    }
+
+    pub(super) fn assigned(&self) -> Option<Assigned> {
+        self.choose(&lasting_addresses(), self.default_source())
+    }
+
+    /// What the kernel would send from, and its interface.
+    fn default_source(&self) -> Option<Assigned> {
+        let (any, anywhere): (IpAddr, IpAddr) = match self.is_ipv6 {
+            true => (
+                Ipv6Addr::UNSPECIFIED.into(),
+                [0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1].into(),
+            ),
+            false => (Ipv4Addr::UNSPECIFIED.into(), [203, 0, 113, 1].into()),
+        };
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect((anywhere, 9)).ok()?;
+        let source = socket.local_addr().ok()?.ip();
+        addresses().find(|(_, own)| *own == source)
+    }
+
+    fn choose(&self, lasting: &[Assigned], source: Option<Assigned>) -> Option<Assigned> {
+        // The kernel picks the pod network's when the real interface has none.
+        let all = lasting
+            .iter()
+            .filter(|(name, _)| !name.starts_with("xebec"));
+        let all = all.filter(|(_, address)| address.is_ipv6() == self.is_ipv6);
+        let interface = self.interface.as_ref().or(source.as_ref().map(|s| &s.0));
+        let Some(interface) = interface else {
+            // Sites without a network beyond their own often have no default route.
+            let mut real = all.filter(|(name, _)| !is_virtual(name));
+            return real.next().filter(|_| real.next().is_none()).cloned();
+        };
+        let own = all.filter(|(name, _)| name == interface);
+        own.min_by_key(|own| Some(*own) != source.as_ref()).cloned()
+    }
+}
+
+fn is_virtual(interface: &str) -> bool {
+    let starts = ["docker", "br-", "virbr"];
+    interface == "lo" || starts.iter().any(|start| interface.starts_with(start))
+}
+
+/// The address of the other family: on the interface of `primary`, or else the default one.
+pub fn second_address(primary: IpAddr) -> Option<IpAddr> {
+    let is_ipv6 = !primary.is_ipv6();
+    let (interface, _) = addresses().find(|(_, own)| *own == primary).unzip();
+    let interfaces = [interface.filter(|name| name != "lo"), None].into_iter();
+    let mut searches = interfaces.map(|interface| Search { is_ipv6, interface });
+    searches.find_map(|search| search.find())
+}
+
+/// Whether the server at `https://HOST:PORT` has IPv6 addresses only.
+pub fn has_only_ipv6(url: &str) -> bool {
+    let uri = url.parse::<http::Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let found = (host, 0).to_socket_addrs().into_iter().flatten();
+    found.map(|address| address.is_ipv6()).min() == Some(true)
+}
+
+pub(super) fn addresses() -> impl Iterator<Item = Assigned> {
+    let devices = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    devices.filter_map(|device| {
+        let address = device.address?;
+        let ipv4 = address.as_sockaddr_in().map(|a| a.ip().into());
+        let address = ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))?;
+        Some((device.interface_name, address))
+    })
+}
+
+fn lasting_addresses() -> Vec<Assigned> {
+    let ipv6 = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
+    let ipv4 = addresses().filter(|(_, address)| address.is_ipv4());
+    ipv4.chain(ipv6.lines().filter_map(lasting_ipv6)).collect()
+}
+
+/// A line of `/proc/net/if_inet6`, if its address has global scope, can be used already and is no privacy address.
+fn lasting_ipv6(line: &str) -> Option<Assigned> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let [address, _, _, "00", flags, interface] = fields[..] else {
+        return None;
+    };
+    let address = Ipv6Addr::from(u128::from_str_radix(address, 16).ok()?);
+    let is_lasting = u32::from_str_radix(flags, 16).ok()? & UNSTABLE == 0;
+    is_lasting.then(|| (interface.to_owned(), address.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_address_of_the_right_interface_is_chosen() {
+        let table = "fd010000000000000000000000000077 02 40 00 01 eth0
+                     fe800000000000000000000000000001 02 40 20 80 eth0
+                     fd010000000000000000000000000001 02 40 00 80 eth0
+                     fd020000000000000000000000000001 03 40 00 80 eth1
+                     fd030000000000000000000000000001 04 40 00 c0 eth2
+                     fd420000000000000000000000000001 05 40 00 80 xebec0";
+        let lasting: Vec<_> = table.lines().filter_map(lasting_ipv6).collect();
+        for (interface, source, expected) in [
+            (None, Some(("eth0", "fd01::77")), Some("fd01::1")),
+            (Some("eth1"), Some(("eth0", "fd01::1")), Some("fd02::1")),
+            (Some("eth2"), None, None),
+            (None, Some(("xebec0", "fd42::1")), None),
+            (None, None, None),
+        ] {
+            let search = Search {
+                is_ipv6: true,
+                interface: interface.map(str::to_owned),
+            };
+            let source = source.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
+            let found = search
+                .choose(&lasting, source)
+                .map(|(_, ip)| ip.to_string());
+            assert_eq!(found.as_deref(), expected, "{interface:?}");
+        }
+    }
+}
