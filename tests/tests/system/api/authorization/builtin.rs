@@ -55,6 +55,10 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
             verbs.sort_by_key(|verb| VERBS.iter().position(|v| v == verb));
             lines.push(format!("{title}: {part} {}", verbs.join(" ")));
         }
+        let path = "/xebec/network-policies";
+        if api.ask(&account, "GET", path, json!(null)).await?.code != 403 {
+            lines.push(format!("{title}: {path} get"));
+        }
     }
     let found = lines.join("\n") + "\n";
     let expected = include_str!("builtin.txt");

@@ -1,0 +1,208 @@
+//! The route from which nodes learn NetworkPolicies, and the labels and addresses of the pods that these select.
+//!
+//! Nodes may not read other nodes' pods, so every master sends them records without specs. All of a master's nodes share one set of
+//! watches and one encoding of each change. The watches run only while a node listens.
+
+mod source;
+
+use std::sync::Arc;
+
+use api_client::{Backend, ObjectReader};
+use api_machinery::Status;
+use api_server::{Extension, ExtensionRequest};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use network_policy::{HEARTBEAT_INTERVAL, Message, PATH, State, Update};
+use serde_json::Value;
+use tokio::sync::{Mutex, broadcast, mpsc, oneshot};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+
+use source::{Change, POLICIES, Source};
+
+/// A node that is so many batches behind is cut off, and gets a snapshot when it reconnects.
+const BACKLOG: usize = 4096;
+
+/// A node's request for the stream.
+type Subscriber = oneshot::Sender<Result<BoxStream<'static, Bytes>, Status>>;
+
+/// The handler of the route. It serves nothing unless [`Self::run`] runs.
+pub(crate) struct NetworkPolicies {
+    subscribe: mpsc::Sender<Subscriber>,
+    subscribers: Mutex<mpsc::Receiver<Subscriber>>,
+}
+
+#[async_trait]
+impl Extension for NetworkPolicies {
+    fn path(&self) -> &'static str {
+        PATH
+    }
+
+    async fn call(&self, _: ExtensionRequest<'_>) -> Result<Value, Status> {
+        Err(Status::bad_request("only GET with watch=true is supported"))
+    }
+
+    async fn watch(&self) -> Result<BoxStream<'static, Bytes>, Status> {
+        let (subscriber, stream) = oneshot::channel();
+        // If it is dropped, the next line reports that.
+        let _ = self.subscribe.send(subscriber).await;
+        let ended = |_| Status::service_unavailable("the watch of NetworkPolicies has restarted");
+        stream.await.map_err(ended)?
+    }
+}
+
+impl NetworkPolicies {
+    pub(crate) fn new() -> Arc<Self> {
+        let (subscribe, subscribers) = mpsc::channel(BACKLOG);
+        Arc::new(Self {
+            subscribe,
+            subscribers: Mutex::new(subscribers),
+        })
+    }
+
+    /// Serves nodes until it is dropped.
+    pub(crate) async fn run(&self, backend: Arc<dyn Backend>, reader: Arc<dyn ObjectReader>) {
+        let mut subscribers = self.subscribers.lock().await;
+        while let Some(first) = subscribers.recv().await {
+            if let Err(status) = serve(first, &mut subscribers, &backend, &*reader).await {
+                tracing::warn!(%status, "closed the nodes' watches of NetworkPolicies");
+            }
+        }
+    }
+}
+
+/// Until no node listens, or this master cannot tell that it is current: then its nodes must ask another.
+async fn serve(
+    first: Subscriber,
+    subscribers: &mut mpsc::Receiver<Subscriber>,
+    backend: &Arc<dyn Backend>,
+    reader: &dyn ObjectReader,
+) -> Result<(), Status> {
+    let mut feed = Feed {
+        source: Source::new(backend.clone()),
+        lines: broadcast::Sender::new(BACKLOG),
+        snapshot: None,
+    };
+    feed.admit(first, subscribers, reader).await?;
+    let mut heartbeats = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+    heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = feed.source.ready() => feed.publish().await?,
+            Some(next) = subscribers.recv() => feed.admit(next, subscribers, reader).await?,
+            _ = heartbeats.tick() => {
+                if feed.lines.send(encode([Message::Heartbeat])?).is_err() {
+                    return Ok(());
+                }
+                catch_up(reader).await?;
+            }
+        }
+    }
+}
+
+struct Feed {
+    source: Source,
+    lines: broadcast::Sender<Bytes>,
+    /// The encoded state, until it changes.
+    snapshot: Option<Bytes>,
+}
+
+impl Feed {
+    /// Gives `first` and all who wait behind it a snapshot with every write that was acknowledged before they asked.
+    async fn admit(
+        &mut self,
+        first: Subscriber,
+        others: &mut mpsc::Receiver<Subscriber>,
+        reader: &dyn ObjectReader,
+    ) -> Result<(), Status> {
+        let mut waiting = vec![first];
+        waiting.extend(std::iter::from_fn(|| others.try_recv().ok()));
+        let current = async {
+            catch_up(reader).await?;
+            self.publish().await?;
+            self.snapshot()
+        };
+        let snapshot = current.await;
+        for subscriber in waiting {
+            let stream = |snapshot| stream(snapshot, self.lines.subscribe()).boxed();
+            // The node may have given up.
+            let _ = subscriber.send(snapshot.clone().map(stream));
+        }
+        snapshot.map(drop)
+    }
+
+    /// Sends what the caches have reported by now.
+    async fn publish(&mut self) -> Result<(), Status> {
+        let lines = match self.source.drain().await? {
+            Change::Updates(updates) if updates.is_empty() => return Ok(()),
+            Change::Updates(updates) => {
+                self.snapshot = None;
+                encode(updates.into_iter().map(Message::Update))?
+            }
+            Change::Everything => {
+                self.snapshot = None;
+                self.snapshot()?
+            }
+        };
+        // The next heartbeat notices that nobody listens.
+        let _ = self.lines.send(lines);
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Bytes, Status> {
+        if let Some(snapshot) = &self.snapshot {
+            return Ok(snapshot.clone());
+        }
+        let snapshot = encode(snapshot(self.source.state()))?;
+        Ok(self.snapshot.insert(snapshot).clone())
+    }
+}
+
+fn snapshot(state: &State) -> impl Iterator<Item = Message> {
+    let namespaces = state.namespaces.values().cloned().map(Update::Namespace);
+    let pods = state.pods.values().cloned().map(Update::Pod);
+    let policies = state.policies.values().cloned().map(Update::Policy);
+    let updates = namespaces.chain(pods).chain(policies).map(Message::Update);
+    ([Message::Snapshot].into_iter().chain(updates)).chain([Message::Synced])
+}
+
+fn stream(snapshot: Bytes, changes: broadcast::Receiver<Bytes>) -> impl Stream<Item = Bytes> {
+    let changes = futures::stream::unfold(changes, |mut changes| async move {
+        Some((changes.recv().await.ok()?, changes))
+    });
+    futures::stream::iter([snapshot]).chain(changes)
+}
+
+fn encode(messages: impl IntoIterator<Item = Message>) -> Result<Bytes, Status> {
+    let mut lines = Vec::new();
+    for message in messages {
+        serde_json::to_writer(&mut lines, &message).map_err(Status::internal_error)?;
+        lines.push(b'\n');
+    }
+    Ok(lines.into())
+}
+
+/// Waits until the caches hold every acknowledged write, which takes a quorum.
+async fn catch_up(reader: &dyn ObjectReader) -> Result<(), Status> {
+    let read = reader.get_latest("", "namespaces", "", "default");
+    let late = |_| Status::service_unavailable("this master cannot reach a quorum");
+    let read = timeout(HEARTBEAT_INTERVAL, read).await.map_err(late)?;
+    read.map(drop)
+}
+
+/// Versions up to 0.2 only stored policies: whoever upgrades must be able to find out why traffic has stopped.
+pub(crate) fn log_stored(reader: &dyn ObjectReader, are_enforced: bool) {
+    let count = reader.list(POLICIES.0, POLICIES.1, None).len();
+    match (count, are_enforced) {
+        (0, _) => {}
+        (_, true) => tracing::info!(
+            count,
+            "stored NetworkPolicies are enforced, unlike in versions up to 0.2; see `xebec explain-connection`"
+        ),
+        (_, false) => tracing::info!(
+            count,
+            "stored NetworkPolicies are left to another network plugin"
+        ),
+    }
+}

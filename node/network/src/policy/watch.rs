@@ -1,0 +1,199 @@
+//! Watches the masters' stream of policies, pods and namespaces, and reconnects when it ends.
+
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{AsyncBufReadExt, StreamExt};
+use network_policy::{HEARTBEAT_INTERVAL, Message, PATH, State, Update};
+use tokio::time::{sleep, timeout};
+
+/// For the response, and for each next line.
+const TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(3);
+/// The most lines in one [`Event::Changes`].
+const BATCH: usize = 4096;
+
+/// What the masters report.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// Replaces all that was known, and is at least as new.
+    Snapshot(State),
+    Changes(Vec<Update>),
+    /// The master is of a version that does not serve policies.
+    Unsupported,
+    /// What is known may be stale until the next snapshot.
+    Failed(WatchError),
+}
+
+/// Why the stream did not start or broke off.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WatchError {
+    #[error("cannot watch NetworkPolicies: {0}")]
+    Api(#[from] Box<kube::Error>),
+    #[error("the watch of NetworkPolicies broke off: {0}")]
+    Read(#[from] std::io::Error),
+    #[error("cannot parse the watch of NetworkPolicies: {0}")]
+    Parse(#[from] serde_json::Error),
+    #[error("the watch of NetworkPolicies timed out")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+}
+
+/// Never ends.
+pub(crate) fn watch(client: kube::Client) -> BoxStream<'static, Event> {
+    let watch = Watch {
+        client,
+        connection: None,
+        backoff: Duration::ZERO,
+    };
+    let steps = futures::stream::unfold(watch, |mut watch| async move {
+        let events = watch.step().await.unwrap_or_else(|error| {
+            watch.connection = None;
+            vec![Event::Failed(error)]
+        });
+        Some((futures::stream::iter(events), watch))
+    });
+    steps.flatten().boxed()
+}
+
+struct Watch {
+    client: kube::Client,
+    connection: Option<Connection>,
+    /// The wait before the next connection.
+    backoff: Duration,
+}
+
+struct Connection {
+    lines: BoxStream<'static, Vec<std::io::Result<String>>>,
+    /// A snapshot that is not complete yet.
+    partial: Option<State>,
+}
+
+impl Watch {
+    async fn step(&mut self) -> Result<Vec<Event>, WatchError> {
+        let Some(connection) = &mut self.connection else {
+            sleep(self.backoff).await;
+            self.backoff = (self.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF);
+            self.connection = timeout(TIMEOUT, connect(&self.client)).await??;
+            let unsupported = self.connection.is_none().then_some(Event::Unsupported);
+            return Ok(unsupported.into_iter().collect());
+        };
+        let Some(lines) = timeout(TIMEOUT, connection.lines.next()).await? else {
+            self.connection = None;
+            return Ok(Vec::new());
+        };
+        let mut events = Vec::new();
+        for line in lines {
+            read(
+                serde_json::from_str(&line?)?,
+                &mut connection.partial,
+                &mut events,
+            );
+        }
+        if connection.partial.is_none() {
+            self.backoff = FIRST_BACKOFF;
+        }
+        Ok(events)
+    }
+}
+
+fn read(message: Message, partial: &mut Option<State>, events: &mut Vec<Event>) {
+    match message {
+        Message::Snapshot => *partial = Some(State::default()),
+        Message::Synced => events.extend(partial.take().map(Event::Snapshot)),
+        Message::Heartbeat => {}
+        Message::Update(update) => match (partial, events.last_mut()) {
+            (Some(state), _) => drop(state.apply(update)),
+            (None, Some(Event::Changes(changes))) => changes.push(update),
+            (None, _) => events.push(Event::Changes(vec![update])),
+        },
+    }
+}
+
+/// `None` if the master has no such route.
+async fn connect(client: &kube::Client) -> Result<Option<Connection>, WatchError> {
+    let request = http::Request::get(format!("{PATH}?watch=true")).body(Vec::new());
+    let request = request.map_err(|error| Box::new(kube::Error::HttpError(error)))?;
+    match client.request_stream(request).await {
+        Ok(body) => Ok(Some(Connection {
+            lines: body.lines().ready_chunks(BATCH).boxed(),
+            partial: Some(State::default()),
+        })),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        // Authorization comes before routing, and an old master's roles do not have the path.
+        Err(kube::Error::Api(status)) if status.code == 403 && is_old(client).await => Ok(None),
+        Err(error) => Err(Box::new(error).into()),
+    }
+}
+
+async fn is_old(client: &kube::Client) -> bool {
+    let version = client.apiserver_version().await;
+    let old = ["+xebec.0.1.", "+xebec.0.2."];
+    version.is_ok_and(|version| old.iter().any(|old| version.git_version.contains(old)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+
+    const NAMESPACE: &str = r#"{"update":{"namespace":{"name":"a"}}}"#;
+
+    /// A master of `version` that gives these responses in turn.
+    fn master(version: &'static str, responses: Vec<(u16, String)>) -> BoxStream<'static, Event> {
+        let mut responses = responses.into_iter();
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (code, body) = match request.uri().path() {
+                PATH => responses.next().unwrap(),
+                _ => {
+                    let info = k8s_openapi::apimachinery::pkg::version::Info {
+                        git_version: format!("v1.36.0+xebec.{version}"),
+                        ..Default::default()
+                    };
+                    (200, json!(info).to_string())
+                }
+            };
+            let response = http::Response::builder().status(code);
+            let response = response.body(Body::from(body.into_bytes())).unwrap();
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        watch(kube::Client::new(service, "default"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_old_master_counts_as_one_without_policies() {
+        let table = [
+            ("0.2.0", 404, true),
+            ("0.2.0", 403, true),
+            ("0.2.0", 503, false),
+            ("0.3.0", 403, false),
+            ("0.20.0", 403, false),
+        ];
+        for (version, code, is_old) in table {
+            let status = json!({"kind": "Status", "status": "Failure", "code": code});
+            let event = master(version, vec![(code, status.to_string())])
+                .next()
+                .await;
+            match event.unwrap() {
+                Event::Unsupported => assert!(is_old, "{version} {code}"),
+                Event::Failed(_) => assert!(!is_old, "{version} {code}"),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_that_breaks_off_is_dropped() {
+        let cut = format!("\"snapshot\"\n{NAMESPACE}\n");
+        let whole = format!("\"snapshot\"\n\"synced\"\n\"heartbeat\"\n{NAMESPACE}\n");
+        let mut events = master("0.3.0", vec![(200, cut), (200, whole)]);
+        let first = events.next().await.unwrap();
+        assert!(matches!(first, Event::Snapshot(state) if state == State::default()));
+        let second = events.next().await.unwrap();
+        assert!(matches!(second, Event::Changes(changes) if changes.len() == 1));
+    }
+}
