@@ -5,6 +5,7 @@ mod certificate;
 mod check;
 mod cluster;
 mod cluster_dns;
+mod explain_connection;
 mod halt;
 mod install;
 mod local_master;
@@ -43,6 +44,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),
+        Command::ExplainConnection(args) => runtime()?.block_on(explain_connection::run(args)),
         Command::Install(args) => runtime()?.block_on(install::run(args)),
         Command::Uninstall(args) => runtime()?.block_on(uninstall::run(args)),
         Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),

@@ -1,0 +1,8 @@
+//! The network: policies, load balancers, the paths between nodes, both address families, DNS.
+
+mod addresses;
+mod dns;
+mod families;
+mod own;
+mod pod_ips;
+mod policies;
