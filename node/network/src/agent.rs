@@ -24,6 +24,11 @@ pub trait NodeAgent: Send + Sync {
         message: String,
     );
 
+    /// The agent's metrics in Prometheus' text format.
+    fn metrics(&self) -> String {
+        String::new()
+    }
+
     /// Records how long a sync of the proxy's rules took.
     fn observe_proxy_sync(&self, duration: Duration);
 }

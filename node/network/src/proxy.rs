@@ -1,6 +1,7 @@
 //! The service proxy: Services and EndpointSlices become rules of the kernel, changed in atomic transactions.
 //!
-//! A pure function makes one [`plan`] of all; [`nftables`] or [`iptables`] writes it as rules. [`apply`] and [`firewall`] are the edge
+//! A pure function makes a [`plan`] for each address family, of all Services or of those that changed;
+//! [`nftables`] or [`iptables`] writes it as rules. [`apply`] and [`firewall`] are the edge
 //! that talks to the kernel. It must not know how pods are run or how addresses are assigned.
 //!
 //! Upstream: `pkg/proxy`.
@@ -12,6 +13,7 @@ mod health;
 mod iptables;
 #[cfg(test)]
 mod kernel_tests;
+mod metrics;
 mod nftables;
 mod plan;
 mod service_health;
@@ -27,11 +29,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::agent::NodeAgent;
+use crate::config::Config;
+use crate::family::IpFamily;
+use crate::kernel::nft;
 use crate::local_node::LocalNode;
 use crate::services::{Protocol, ServiceCache};
 pub(crate) use apply::run;
 pub(crate) use firewall::remove_rules;
 pub(crate) use health::{Health, router as health_router};
+pub(crate) use metrics::router as metrics_router;
 pub(crate) use startup::Saved;
 
 /// How Service rules reach the kernel.
@@ -44,19 +50,75 @@ pub enum ProxyMode {
     Iptables,
 }
 
-/// What the proxy must know of this node and the cluster.
+/// What the proxy must know of this node and the cluster, for one address family.
 #[derive(Debug, Clone)]
 pub struct ProxyConfig {
     /// How rules are put into the kernel.
     pub mode: ProxyMode,
+    /// Whether Services get rules. Host ports always do.
+    pub services: bool,
+    /// Whether `nft` can keep the endpoints of many Services in one map.
+    pub endpoint_maps: bool,
     /// This node's name: endpoints on it are local ones.
     pub node_name: String,
+    /// This node's InternalIP.
+    pub node_ip: Option<IpAddr>,
     /// The addresses of all pods: traffic from elsewhere to a cluster IP is masqueraded.
     pub cluster_cidr: IpNet,
     /// The addresses of Services: those that belong to no Service are rejected.
-    pub service_cidr: IpNet,
-    /// The cluster DNS, which each node serves itself: it gets no rule.
-    pub cluster_dns: IpAddr,
+    pub service_cidr: Option<IpNet>,
+    /// The cluster DNS, if each node serves it itself. It gets no rule while its Service has no selector.
+    pub cluster_dns: Option<IpAddr>,
+}
+
+impl ProxyConfig {
+    /// One for each of the cluster's families.
+    pub(crate) async fn of(config: &Config) -> Vec<ProxyConfig> {
+        let endpoint_maps = nft::is_at_least(nftables::ENDPOINT_MAPS_SINCE).await;
+        let services = config.service_proxy;
+        let of = |cluster_cidr: &IpNet| {
+            let family = IpFamily::of(cluster_cidr.addr());
+            ProxyConfig {
+                // The chains of mode iptables have the names of a kube-proxy that may run in our place.
+                mode: if services {
+                    config.proxy_mode
+                } else {
+                    ProxyMode::Nftables
+                },
+                services,
+                endpoint_maps,
+                node_name: config.node_name.clone(),
+                node_ip: family.address(&config.node_ips),
+                cluster_cidr: *cluster_cidr,
+                service_cidr: family.cidr(&config.service_cidrs).filter(|_| services),
+                cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
+            }
+        };
+        config.cluster_cidrs.iter().map(of).collect()
+    }
+
+    fn family(&self) -> IpFamily {
+        IpFamily::of(self.cluster_cidr.addr())
+    }
+
+    /// The node `a` in the cluster of the tests.
+    #[cfg(any(test, feature = "testbed"))]
+    pub(crate) fn example(mode: ProxyMode, family: IpFamily) -> ProxyConfig {
+        let [node, pods, services, dns] = match family {
+            IpFamily::V4 => ["192.0.2.2", "10.42.0.0/16", "10.43.0.0/16", "10.43.0.10"],
+            IpFamily::V6 => ["2001:db8::2", "fd42::/56", "fd43::/112", "fd43::a"],
+        };
+        ProxyConfig {
+            mode,
+            services: true,
+            endpoint_maps: false,
+            node_name: "a".into(),
+            node_ip: node.parse().ok(),
+            cluster_cidr: pods.parse().expect("a CIDR"),
+            service_cidr: services.parse().ok(),
+            cluster_dns: dns.parse().ok(),
+        }
+    }
 }
 
 /// A port of the node that leads to a pod (`hostPort`).

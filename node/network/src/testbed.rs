@@ -1,5 +1,6 @@
 //! For tests: network namespaces, each a thread that vanishes with it, and the parts of the network to run alone in one.
 
+use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -10,6 +11,27 @@ use crate::error::NetworkError;
 pub use crate::pod_network::{NetworkConfig, configure};
 use crate::proxy::{self, HostPort, ProxyConfig, ProxyInputs, ProxyMode};
 use crate::services::ServiceCache;
+
+/// A node's network with these podCIDRs, in a cluster of their families: pods in 10.42.0.0/16 and fd42::/56, Services in 10.43.0.0/16
+/// and fd43::/112, DNS at their tenth address.
+pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
+    let by_family = |ipv4, ipv6| {
+        pod_cidrs
+            .iter()
+            .map(move |cidr| if cidr.contains(':') { ipv6 } else { ipv4 })
+    };
+    let cidr = |text: &str| text.parse().expect("a CIDR");
+    let address = |text: &str| text.parse().expect("an address");
+    NetworkConfig {
+        agent_dir: agent_dir.to_owned(),
+        pod_cidrs: pod_cidrs.iter().copied().map(cidr).collect(),
+        cluster_cidrs: by_family("10.42.0.0/16", "fd42::/56").map(cidr).collect(),
+        service_cidrs: by_family("10.43.0.0/16", "fd43::/112").map(cidr).collect(),
+        cluster_dns: by_family("10.43.0.10", "fd43::a").map(address).collect(),
+        dns: true,
+        cni_results: agent_dir.to_owned(),
+    }
+}
 
 /// An agent that discards everything.
 pub(crate) struct NoAgent;
@@ -32,14 +54,12 @@ pub async fn run_proxy(
     network: NetworkConfig,
     services: Arc<ServiceCache>,
 ) -> Result<(), NetworkError> {
-    let config = ProxyConfig {
-        mode: ProxyMode::Nftables,
-        node_name: "a".into(),
-        cluster_cidr: network.cluster_cidr,
-        service_cidr: network.service_cidr,
-        cluster_dns: network.cluster_dns,
-    };
-    proxy::run(config, ProxyInputs::alone(services)).await
+    let families = network
+        .cluster_cidrs
+        .iter()
+        .map(|cidr| crate::IpFamily::of(cidr.addr()));
+    let configs = families.map(|family| ProxyConfig::example(ProxyMode::Nftables, family));
+    proxy::run(configs.collect(), ProxyInputs::alone(services)).await
 }
 
 type Job = Box<dyn FnOnce() + Send>;

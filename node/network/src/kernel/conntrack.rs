@@ -1,13 +1,16 @@
-//! Deletes connection-tracking entries of UDP flows whose endpoint is gone, over netlink.
+//! Deletes connection-tracking entries of UDP flows whose endpoint is gone, and those of former pods, over netlink.
 //!
 //! A UDP client that keeps its port would be sent to the removed endpoint for as long as it talks: its entry never
 //! expires. TCP needs no help, its connections break by themselves. It must not know Services.
 //!
 //! Upstream: `pkg/proxy/conntrack`.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use rtnetlink::sys::{Socket, SocketAddr as NetlinkAddr};
+
+use crate::family::IpFamily;
 
 /// `NETLINK_NETFILTER`
 pub(super) const NETLINK_NETFILTER: isize = 12;
@@ -29,6 +32,8 @@ const CTA_TUPLE_PROTO: u16 = 2;
 const IPPROTO_UDP: u8 = 17;
 /// Bytes of a netlink header and of the netfilter header behind it.
 const HEADERS: usize = 20;
+/// Where the netfilter header has the address family.
+const FAMILY_OFFSET: usize = 16;
 /// The most entries deleted in one go; the rest waits for the next change.
 const MAX_DELETED: usize = 100_000;
 
@@ -41,8 +46,50 @@ pub(crate) struct Flow {
     pub(crate) endpoint: SocketAddr,
 }
 
+/// Sets kube-proxy's timeouts for TCP. With the kernel's 60 s in CLOSE_WAIT, a half-closed connection through NAT loses a late response.
+pub(crate) fn set_tcp_timeouts() {
+    for (state, seconds) in [("established", "86400"), ("close_wait", "3600")] {
+        let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{state}");
+        if let Err(error) = std::fs::write(&path, seconds) {
+            tracing::warn!(%error, path, "failed to set a conntrack timeout");
+        }
+    }
+}
+
 /// Deletes the UDP flows that `stale` picks; gives their number. It blocks while the kernel lists its entries.
-pub(crate) fn delete_udp_flows(stale: impl Fn(&Flow) -> bool) -> std::io::Result<usize> {
+pub(crate) fn delete_udp_flows(
+    family: IpFamily,
+    stale: impl Fn(&Flow) -> bool,
+) -> std::io::Result<usize> {
+    delete(family, |payload| {
+        let (flow, tuple) = parse_entry(payload)?;
+        stale(&flow).then(|| tuple.to_vec())
+    })
+}
+
+/// Deletes the entries of any protocol that have one of these addresses at an end. It blocks likewise.
+pub(crate) fn delete_flows_of(addresses: &BTreeSet<IpAddr>) -> std::io::Result<()> {
+    let pick = |payload: &[u8]| {
+        let entry = payload.get(4..)?;
+        let (original, reply) = (find(entry, CTA_TUPLE_ORIG)?, find(entry, CTA_TUPLE_REPLY)?);
+        let ends = [original, reply].map(|tuple| tuple_address(tuple, TupleEnd::Source));
+        let is_picked = ends.iter().flatten().any(|end| addresses.contains(end));
+        is_picked.then(|| original.to_vec())
+    };
+    let families: BTreeSet<_> = addresses.iter().copied().map(IpFamily::of).collect();
+    let mut families = families.into_iter();
+    families.try_for_each(|family| delete(family, pick).map(drop))
+}
+
+/// Deletes the entries of which `pick` gives the original tuple.
+fn delete(family: IpFamily, pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io::Result<usize> {
+    let message = |kind, flags, attributes: &[u8]| {
+        let mut message = message(kind, flags, attributes);
+        if family == IpFamily::V6 {
+            message[FAMILY_OFFSET] = nix::libc::AF_INET6 as u8;
+        }
+        message
+    };
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&NetlinkAddr::new(0, 0))?;
@@ -54,14 +101,7 @@ pub(crate) fn delete_udp_flows(stale: impl Fn(&Flow) -> bool) -> std::io::Result
             match kind {
                 NLMSG_DONE => break 'dump,
                 NLMSG_ERROR => error_of(payload)?,
-                CT_NEW => {
-                    if let Some((flow, tuple)) = parse_entry(payload)
-                        && tuples.len() < MAX_DELETED
-                        && stale(&flow)
-                    {
-                        tuples.push(tuple.to_vec());
-                    }
-                }
+                CT_NEW if tuples.len() < MAX_DELETED => tuples.extend(pick(payload)),
                 _ => {}
             }
         }
@@ -167,18 +207,25 @@ enum TupleEnd {
     Destination,
 }
 
-fn tuple_end(tuple: &[u8], end: TupleEnd) -> Option<SocketAddr> {
-    let (v4, v6, port) = match end {
-        TupleEnd::Source => (1, 3, 2),
-        TupleEnd::Destination => (2, 4, 3),
+fn tuple_address(tuple: &[u8], end: TupleEnd) -> Option<IpAddr> {
+    let (v4, v6) = match end {
+        TupleEnd::Source => (1, 3),
+        TupleEnd::Destination => (2, 4),
     };
     let ip = find(tuple, CTA_TUPLE_IP)?;
-    let address = match find(ip, v4) {
+    Some(match find(ip, v4) {
         Some(bytes) => IpAddr::from(*bytes.first_chunk::<4>()?),
         None => IpAddr::from(*find(ip, v6)?.first_chunk::<16>()?),
+    })
+}
+
+fn tuple_end(tuple: &[u8], end: TupleEnd) -> Option<SocketAddr> {
+    let port = match end {
+        TupleEnd::Source => 2,
+        TupleEnd::Destination => 3,
     };
     let port = u16::from_be_bytes(*find(find(tuple, CTA_TUPLE_PROTO)?, port)?.first_chunk()?);
-    Some(SocketAddr::new(address, port))
+    Some(SocketAddr::new(tuple_address(tuple, end)?, port))
 }
 
 #[cfg(test)]

@@ -15,14 +15,25 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use super::program::{complaint, feed};
 use super::table_watch::TableWatch;
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 use crate::report::POLL_PERIOD;
 
 /// How long others may hold the lock of the tables, in seconds.
 const WAIT_FLAG: &str = "--wait=5";
 
+/// The programs of a family: for one rule, to restore, to save.
+fn programs(family: IpFamily) -> [&'static str; 3] {
+    match family {
+        IpFamily::V4 => ["iptables", "iptables-restore", "iptables-save"],
+        IpFamily::V6 => ["ip6tables", "ip6tables-restore", "ip6tables-save"],
+    }
+}
+
 /// Whether iptables is installed.
-pub(crate) fn is_installed() -> bool {
-    find_program("iptables").is_some() && find_program("iptables-restore").is_some()
+pub(crate) fn is_installed(family: IpFamily) -> bool {
+    programs(family)
+        .iter()
+        .all(|program| find_program(program).is_some())
 }
 
 async fn run(
@@ -53,18 +64,18 @@ fn checked(output: Output) -> Result<String, NetworkError> {
 }
 
 /// Applies text as `iptables-restore` reads it; chains that are not in it stay.
-pub(crate) async fn restore(text: &str) -> Result<(), NetworkError> {
-    checked(run("iptables-restore", ["--noflush", WAIT_FLAG], text).await?).map(drop)
+pub(crate) async fn restore(family: IpFamily, text: &str) -> Result<(), NetworkError> {
+    checked(run(programs(family)[1], ["--noflush", WAIT_FLAG], text).await?).map(drop)
 }
 
 /// All chains and rules as text.
-pub(crate) async fn save() -> Result<String, NetworkError> {
-    checked(run("iptables-save", [""; 0], "").await?)
+pub(crate) async fn save(family: IpFamily) -> Result<String, NetworkError> {
+    checked(run(programs(family)[2], [""; 0], "").await?)
 }
 
 /// The chains and rules of one table as text.
-pub(crate) async fn save_table(table: &str) -> Result<String, NetworkError> {
-    checked(run("iptables-save", ["-t", table], "").await?)
+pub(crate) async fn save_table(family: IpFamily, table: &str) -> Result<String, NetworkError> {
+    checked(run(programs(family)[2], ["-t", table], "").await?)
 }
 
 /// Where a rule is put among those of others.
@@ -74,10 +85,14 @@ pub(crate) enum RulePosition {
     Last,
 }
 
-async fn change(verb: &str, [table, chain, rule]: [&str; 3]) -> Result<Output, NetworkError> {
+async fn change(
+    family: IpFamily,
+    verb: &str,
+    [table, chain, rule]: [&str; 3],
+) -> Result<Output, NetworkError> {
     let rule = rule.split(' ');
     run(
-        "iptables",
+        programs(family)[0],
         [WAIT_FLAG, "-t", table, verb, chain]
             .into_iter()
             .chain(rule),
@@ -87,8 +102,8 @@ async fn change(verb: &str, [table, chain, rule]: [&str; 3]) -> Result<Output, N
 }
 
 /// Whether a chain of others has a rule, given as table, chain and rule.
-async fn has(rule: [&str; 3]) -> Result<bool, NetworkError> {
-    Ok(change("-C", rule).await?.status.success())
+async fn has(family: IpFamily, rule: [&str; 3]) -> Result<bool, NetworkError> {
+    Ok(change(family, "-C", rule).await?.status.success())
 }
 
 /// Says when rules should be compared again. iptables on nftables sends notifications; legacy iptables is polled.
@@ -108,7 +123,7 @@ impl RuleWatch {
         Ok(RuleWatch {
             tables: TableWatch::new(tables)?,
             timer,
-            installed: is_installed(),
+            installed: is_installed(IpFamily::V4),
             seen: false,
             due: false,
         })
@@ -120,7 +135,7 @@ impl RuleWatch {
             tokio::select! {
                 () = self.tables.changed() => self.seen |= self.tables.take() > 0,
                 _ = self.timer.tick() => {
-                    let is_new = !self.installed && is_installed();
+                    let is_new = !self.installed && is_installed(IpFamily::V4);
                     self.installed |= is_new;
                     let changed = std::mem::take(&mut self.seen) || is_new;
                     self.due = self.installed && (changed || has_legacy_tables());
@@ -135,7 +150,9 @@ impl RuleWatch {
 }
 
 fn has_legacy_tables() -> bool {
-    std::fs::read("/proc/thread-self/net/ip_tables_names").is_ok_and(|names| !names.is_empty())
+    ["ip_tables_names", "ip6_tables_names"].iter().any(|file| {
+        std::fs::read(format!("/proc/thread-self/net/{file}")).is_ok_and(|names| !names.is_empty())
+    })
 }
 
 /// What `iptables-save` shows: the rules of each chain, by table and chain.
@@ -179,21 +196,25 @@ impl<'a> Saved<'a> {
 }
 
 /// Puts a rule into a chain of others, unless it is there.
-pub(crate) async fn ensure(rule: [&str; 3], position: RulePosition) -> Result<(), NetworkError> {
-    if has(rule).await? {
+pub(crate) async fn ensure(
+    family: IpFamily,
+    rule: [&str; 3],
+    position: RulePosition,
+) -> Result<(), NetworkError> {
+    if has(family, rule).await? {
         return Ok(());
     }
     let verb = match position {
         RulePosition::First => "-I",
         RulePosition::Last => "-A",
     };
-    checked(change(verb, rule).await?).map(drop)
+    checked(change(family, verb, rule).await?).map(drop)
 }
 
 /// Removes a rule from a chain of others, if it is there.
-pub(crate) async fn remove(rule: [&str; 3]) -> Result<(), NetworkError> {
-    if has(rule).await? {
-        checked(change("-D", rule).await?)?;
+pub(crate) async fn remove(family: IpFamily, rule: [&str; 3]) -> Result<(), NetworkError> {
+    if has(family, rule).await? {
+        checked(change(family, "-D", rule).await?)?;
     }
     Ok(())
 }

@@ -12,14 +12,39 @@ use crate::error::NetworkError;
 
 /// Whether a chain of a table (`FAMILY NAME`) exists and has rules that `part` occurs in.
 pub(crate) async fn has_rules(table: &str, chain: &str, part: &str) -> bool {
+    list(&format!("chain {table} {chain}")).await.contains(part)
+}
+
+/// Whether a table (`FAMILY NAME`) exists.
+pub(crate) async fn has_table(table: &str) -> bool {
+    let tables = list("tables").await;
+    let mut names = tables.lines().map(|line| line.strip_prefix("table "));
+    names.any(|name| name == Some(table))
+}
+
+/// The packets that each named counter of a table has counted.
+pub(crate) async fn counters(table: &str) -> Vec<(String, u64)> {
+    let listed = list(&format!("counters table {table}")).await;
+    let words: Vec<&str> = listed.split_whitespace().collect();
+    let counters = words.windows(5).filter_map(|words| match words {
+        ["counter", name, "{", "packets", n] => Some(((*name).to_owned(), n.parse().ok()?)),
+        _ => None,
+    });
+    counters.collect()
+}
+
+/// What `nft list` prints, without the elements of sets; nothing if it fails.
+async fn list(what: &str) -> String {
     let Some(program) = find_program("nft") else {
-        return false;
+        return String::new();
     };
     let mut command = Command::new(program);
-    command.args(["--terse", "list", "chain"]);
-    command.args(table.split_whitespace()).arg(chain);
-    let listed = feed(command.stdout(Stdio::piped()), "").await;
-    listed.is_ok_and(|(_, output)| String::from_utf8_lossy(&output.stdout).contains(part))
+    command.args(["--terse", "list"]);
+    command.args(what.split_whitespace()).stdout(Stdio::piped());
+    let printed = feed(&mut command, "")
+        .await
+        .map(|(_, output)| output.stdout);
+    String::from_utf8_lossy(&printed.unwrap_or_default()).into_owned()
 }
 
 /// Applies a ruleset atomically. `table` names it in errors.
@@ -37,4 +62,22 @@ pub(crate) async fn apply(table: &'static str, ruleset: &str) -> Result<(), Netw
         return Err(refused(complaint(&output)));
     }
     written.map_err(|error| refused(error.to_string()))
+}
+
+/// Whether `nft` is installed, in this version or a later one.
+pub(crate) async fn is_at_least(version: [u32; 3]) -> bool {
+    let Some(program) = find_program("nft") else {
+        return false;
+    };
+    let mut command = Command::new(program);
+    let printed = feed(command.arg("--version").stdout(Stdio::piped()), "").await;
+    printed.is_ok_and(|(_, output)| {
+        // `nftables v1.0.6 (Lester Gooch #5)`
+        let text = String::from_utf8_lossy(&output.stdout);
+        let numbers = text.split(|c: char| !c.is_ascii_digit());
+        numbers
+            .filter_map(|number| number.parse::<u32>().ok())
+            .take(3)
+            .ge(version)
+    })
 }

@@ -2,21 +2,23 @@
 //!
 //! It must not decide what the rules are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, sleep_until};
 
-use super::firewall::{Rules, Watch};
-use super::plan::Plan;
+use super::firewall::{Rules, Watch, remove_other_families};
+use super::plan::{HealthCheck, Plan};
 use super::service_health::HealthChecks;
 use super::startup::Startup;
 use super::udp::UdpFrontends;
 use super::{ProxyConfig, ProxyInputs};
 use crate::error::NetworkError;
-use crate::kernel::conntrack::delete_udp_flows;
+use crate::family::IpFamily;
+use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
 use crate::report::{POLL_PERIOD, report};
+use crate::services::{Key, ServiceState};
 
 /// The first delay after a refused transaction; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
@@ -27,19 +29,34 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// Until Services and EndpointSlices have been listed, the rules of the former run stay as they are, so that a restart does not break
 /// what works. If they are lost meanwhile, they are restored from the checkpoint.
-pub(crate) async fn run(config: ProxyConfig, mut inputs: ProxyInputs) -> Result<(), NetworkError> {
+pub(crate) async fn run(
+    configs: Vec<ProxyConfig>,
+    mut inputs: ProxyInputs,
+) -> Result<(), NetworkError> {
+    let Some(first) = configs.first().cloned() else {
+        return Ok(());
+    };
+    let families: Vec<IpFamily> = configs.iter().map(ProxyConfig::family).collect();
+    remove_other_families(&families).await;
+    inputs.health.set_families(&families);
     let mut progress = inputs.services.progress();
-    let mut watch = Watch::new(config.mode)?;
-    let mut start = Startup::new(inputs.saved.take(), watch.has_rules().await);
-    let mut kernel = Kernel::default();
+    let mut watch = Watch::new(first.mode)?;
+    let mut start = Startup::new(inputs.saved.take(), watch.has_rules(first.family()).await);
+    let mut proxy = Proxy {
+        kernels: configs.into_iter().map(Kernel::new).collect(),
+        listed_zone: None,
+    };
     let mut checks = HealthChecks::new(inputs.health.clone(), inputs.agent.clone());
     let (mut retry, mut next_restore) = (FIRST_RETRY, tokio::time::Instant::now());
     loop {
-        if watch.were_changed(kernel.rules()).await {
+        if watch.were_changed(&proxy.rules()).await {
             tracing::warn!("another program changed the service rules; restoring them");
             sleep_until(next_restore).await;
             next_restore = tokio::time::Instant::now() + RESTORE_INTERVAL;
-            kernel = Kernel::default();
+            proxy
+                .kernels
+                .iter_mut()
+                .for_each(|kernel| kernel.rules = None);
             if !start.rules_lost() && !inputs.services.synced() {
                 let cause = "the service rules were changed, and no checkpoint has the Services";
                 inputs.check.fail_with_fix(cause, "make a master reachable");
@@ -47,12 +64,12 @@ pub(crate) async fn run(config: ProxyConfig, mut inputs: ProxyInputs) -> Result<
         }
         let synced = progress.borrow_and_update().synced();
         let mut wake = synced.then(|| start.listed(Instant::now())).flatten();
-        if let Some(plan) = plan(&config, &mut inputs, &mut start, synced) {
-            let begun = Instant::now();
+        let begun = Instant::now();
+        if let Some(plans) = proxy.plans(&mut inputs, &mut start, synced) {
             inputs.health.changing();
             let mut transactions = None;
             let round = async {
-                transactions = Some(kernel.sync_rules(&plan, &config).await?);
+                transactions = Some(proxy.sync_rules(plans).await?);
                 Ok(())
             };
             if report(&inputs.check, round).await {
@@ -64,7 +81,7 @@ pub(crate) async fn run(config: ProxyConfig, mut inputs: ProxyInputs) -> Result<
                 retry = (retry * 2).min(POLL_PERIOD);
             }
             watch.applied(transactions);
-            checks.sync(&plan.health_checks).await;
+            checks.sync(&proxy.health_checks()).await;
         }
         tokio::select! {
             () = sleep(wake.unwrap_or_default()), if wake.is_some() => {}
@@ -76,58 +93,123 @@ pub(crate) async fn run(config: ProxyConfig, mut inputs: ProxyInputs) -> Result<
     }
 }
 
-/// None while the kernel is left alone.
-fn plan(
-    config: &ProxyConfig,
-    inputs: &mut ProxyInputs,
-    start: &mut Startup,
-    synced: bool,
-) -> Option<Plan> {
-    let known = inputs.host_ports.borrow_and_update().clone();
-    let host_ports = start.host_ports(&known, config.cluster_dns);
-    let zone = inputs.node.borrow_and_update().zone.clone();
-    Some(match synced {
-        true => Plan::new(&inputs.services.state(), config, &zone, &host_ports),
-        false => Plan::new(start.services(&known)?, config, &zone, &host_ports),
-    })
+/// The proxy in all families.
+struct Proxy {
+    kernels: Vec<Kernel>,
+    /// The node's zone when all listed Services were last planned.
+    listed_zone: Option<String>,
 }
 
-/// What was last applied to the kernel.
-#[derive(Default)]
+impl Proxy {
+    fn rules(&self) -> Vec<(IpFamily, Option<&Rules>)> {
+        let kernels = self.kernels.iter();
+        kernels
+            .map(|kernel| (kernel.config.family(), kernel.rules.as_ref()))
+            .collect()
+    }
+
+    /// A plan for each family, of the Services that changed. None while the kernel is left alone.
+    fn plans(
+        &mut self,
+        inputs: &mut ProxyInputs,
+        start: &mut Startup,
+        synced: bool,
+    ) -> Option<Vec<Plan>> {
+        let configs = || self.kernels.iter().map(|kernel| &kernel.config);
+        let known = inputs.host_ports.borrow_and_update().clone();
+        let dns: Vec<IpAddr> = configs().filter_map(|config| config.cluster_dns).collect();
+        let host_ports = start.host_ports(&known, &dns);
+        let zone = inputs.node.borrow_and_update().zone.clone();
+        let plans = |state: &ServiceState, scope: Option<BTreeSet<Key>>| {
+            configs()
+                .map(|config| Plan::new(state, scope.as_ref(), config, &zone, &host_ports))
+                .collect()
+        };
+        if !synced {
+            return Some(plans(start.services(&known)?, None));
+        }
+        let same_zone = self.listed_zone.as_ref() == Some(&zone);
+        let changed = inputs.services.take_changed().filter(|_| same_zone);
+        let plans = plans(&inputs.services.state(), changed);
+        self.listed_zone = Some(zone);
+        Some(plans)
+    }
+
+    /// A family that fails does not hold up the other.
+    async fn sync_rules(&mut self, plans: Vec<Plan>) -> Result<u32, NetworkError> {
+        let mut outcomes = Vec::new();
+        for (kernel, plan) in self.kernels.iter_mut().zip(plans) {
+            outcomes.push(kernel.sync_rules(plan).await);
+        }
+        outcomes.into_iter().sum()
+    }
+
+    /// One port answers for both families, and a pod has an endpoint in each.
+    fn health_checks(&self) -> BTreeMap<Key, HealthCheck> {
+        let mut all = BTreeMap::new();
+        for (key, check) in self
+            .kernels
+            .iter()
+            .flat_map(|kernel| &kernel.plan.health_checks)
+        {
+            let known = all.entry(key.clone()).or_insert(*check);
+            known.endpoints = known.endpoints.max(check.endpoints);
+        }
+        all
+    }
+}
+
+/// One family: what is planned, and what the kernel has of it.
 pub(super) struct Kernel {
-    applied: Option<(Rules, UdpFrontends)>,
+    config: ProxyConfig,
+    plan: Plan,
+    /// None while unknown.
+    rules: Option<Rules>,
 }
 
 impl Kernel {
-    fn rules(&self) -> Option<&Rules> {
-        self.applied.as_ref().map(|(rules, _)| rules)
+    pub(super) fn new(config: ProxyConfig) -> Kernel {
+        Kernel {
+            config,
+            plan: Plan::default(),
+            rules: None,
+        }
     }
 
-    /// From what there is to what is wanted. Gives the number of nftables transactions that this took.
-    pub(super) async fn sync_rules(
-        &mut self,
-        plan: &Plan,
-        config: &ProxyConfig,
-    ) -> Result<u32, NetworkError> {
-        let rules = Rules::of(plan, config);
-        let (old_rules, old_udp) = self.applied.take().unzip();
-        let transactions = rules.apply(old_rules.as_ref()).await?;
-        // After a start nobody knows what was there before: everything is checked.
-        if old_udp
-            .as_ref()
-            .is_none_or(|old| plan.udp.leaves_flows(old))
-        {
-            clear_flows(old_udp.unwrap_or_default(), plan.udp.clone()).await;
+    /// Takes over a newer plan. What is unknown or refused is replaced as a whole. Gives the number of nftables transactions.
+    pub(super) async fn sync_rules(&mut self, newer: Plan) -> Result<u32, NetworkError> {
+        let before = self.plan.merge(newer);
+        let (plan, config, mut transactions) = (&self.plan, &self.config, 0);
+        if let Some(rules) = self.rules.take() {
+            match rules.change(&before, plan, config, &mut transactions).await {
+                Ok(rules) => self.rules = Some(rules),
+                Err(error) => {
+                    tracing::warn!(%error, "partial sync of service rules failed; replacing all rules")
+                }
+            }
         }
-        self.applied = Some((rules, plan.udp.clone()));
+        let replaced = self.rules.is_none();
+        if replaced {
+            self.rules = Some(Rules::replace(plan, config, &mut transactions).await?);
+            if config.services {
+                set_tcp_timeouts();
+            }
+        }
+        let [old, new] = [&before, plan].map(|plan| plan.udp(before.services.keys()));
+        // After a start nobody knows what was there before: everything is checked.
+        if replaced || new.leaves_flows(&old) {
+            clear_flows(config.family(), old, plan.udp(plan.services.keys())).await;
+        }
         Ok(transactions)
     }
 }
 
-async fn clear_flows(before: UdpFrontends, now: UdpFrontends) {
+async fn clear_flows(family: IpFamily, before: UdpFrontends, now: UdpFrontends) {
     let forget = move || {
         let own = own_addresses();
-        delete_udp_flows(|flow| now.is_stale(&before, &own, flow.destination, flow.endpoint))
+        delete_udp_flows(family, |flow| {
+            now.is_stale(&before, &own, flow.destination, flow.endpoint)
+        })
     };
     match tokio::task::spawn_blocking(forget).await {
         Ok(Ok(0)) => {}

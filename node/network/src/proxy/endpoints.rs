@@ -6,19 +6,20 @@
 //! Upstream: `pkg/proxy/topology.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::SocketAddr;
 
+use crate::family::IpFamily;
 use crate::services::{Endpoint, ServiceInfo, ServicePort, ServiceState};
 
-/// The IPv4 endpoints of one service port.
+/// The endpoints of one service port in one address family.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PortEndpoints {
     /// On any node.
-    pub(super) cluster: Vec<SocketAddrV4>,
+    pub(super) cluster: Vec<SocketAddr>,
     /// On this node.
-    pub(super) local: Vec<SocketAddrV4>,
+    pub(super) local: Vec<SocketAddr>,
     /// All that still serve: whoever talks to one of them may go on.
-    pub(super) serving: BTreeSet<SocketAddrV4>,
+    pub(super) serving: BTreeSet<SocketAddr>,
 }
 
 /// Where the proxy runs.
@@ -27,9 +28,10 @@ pub(super) struct NodeTopology<'a> {
     pub(super) node: &'a str,
     /// Empty if the node is in none.
     pub(super) zone: &'a str,
+    pub(super) family: IpFamily,
 }
 
-type Found<'a> = (SocketAddrV4, &'a Endpoint);
+type Found<'a> = (SocketAddr, &'a Endpoint);
 
 /// Chooses the endpoints of a port. The same input gives the same order.
 pub(super) fn endpoints(
@@ -38,11 +40,11 @@ pub(super) fn endpoints(
     port: &ServicePort,
     here: NodeTopology<'_>,
 ) -> PortEndpoints {
-    let all = find(state, service, port);
+    let all = find(state, service, port, here.family);
     let is_ready = |e: &Endpoint| e.ready || service.publish_not_ready;
     let is_ending = |e: &Endpoint| e.serving && e.terminating;
     let near = near(all.iter().map(|(_, e)| *e).filter(|e| is_ready(e)), here);
-    let pick = |accept: &dyn Fn(&Endpoint) -> bool| -> Vec<SocketAddrV4> {
+    let pick = |accept: &dyn Fn(&Endpoint) -> bool| -> Vec<SocketAddr> {
         let accepted = all.iter().filter(|(_, endpoint)| accept(endpoint));
         accepted.map(|(address, _)| *address).collect()
     };
@@ -61,18 +63,23 @@ pub(super) fn endpoints(
 }
 
 /// The endpoints in all slices of the Service, each address once.
-fn find<'a>(state: &'a ServiceState, service: &ServiceInfo, port: &ServicePort) -> Vec<Found<'a>> {
-    let mut found: BTreeMap<SocketAddrV4, &Endpoint> = BTreeMap::new();
-    for slice in state.slices(&service.key()) {
+fn find<'a>(
+    state: &'a ServiceState,
+    service: &ServiceInfo,
+    port: &ServicePort,
+    family: IpFamily,
+) -> Vec<Found<'a>> {
+    let mut found: BTreeMap<SocketAddr, &Endpoint> = BTreeMap::new();
+    for slice in state.slices(&service.key()).filter(|slice| !slice.headless) {
         let ports = slice.ports.iter();
         for number in ports
             .filter(|p| p.name == port.name && p.protocol == port.protocol)
             .map(|p| p.port)
         {
             for endpoint in &slice.endpoints {
-                if let IpAddr::V4(ip) = endpoint.address {
+                if IpFamily::of(endpoint.address) == family {
                     let known = found
-                        .entry(SocketAddrV4::new(ip, number))
+                        .entry(SocketAddr::new(endpoint.address, number))
                         .or_insert(endpoint);
                     // While a pod moves between slices both list it: the better news is the newer one.
                     if endpoint.ready && !known.ready {
@@ -119,10 +126,18 @@ impl Locality {
 }
 
 /// How many ready endpoints of a Service are on this node, whatever their ports.
-pub(super) fn ready_here(state: &ServiceState, service: &ServiceInfo, node: &str) -> usize {
+pub(super) fn ready_here(
+    state: &ServiceState,
+    service: &ServiceInfo,
+    here: NodeTopology<'_>,
+) -> usize {
     let key = service.key();
-    let all = state.slices(&key).flat_map(|slice| &slice.endpoints);
-    let ready = all.filter(|e| e.ready && e.node.as_deref() == Some(node));
+    let all = state
+        .slices(&key)
+        .filter(|slice| !slice.headless)
+        .flat_map(|slice| &slice.endpoints);
+    let all = all.filter(|e| IpFamily::of(e.address) == here.family);
+    let ready = all.filter(|e| e.ready && e.node.as_deref() == Some(here.node));
     ready.map(|e| e.address).collect::<BTreeSet<_>>().len()
 }
 

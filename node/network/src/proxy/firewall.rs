@@ -8,115 +8,131 @@ use super::iptables::{
     self, JUMPS, MARKER_COMMENT,
     text::{Chains, Tables},
 };
-use super::nftables::{self, TABLE};
+use super::nftables::{Table, table_name};
 use super::plan::Plan;
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 use crate::kernel::iptables::{
     RulePosition, RuleWatch, Saved, ensure, is_installed, remove, restore, save,
 };
 use crate::kernel::nft;
-use crate::kernel::ruleset::{Ruleset, difference, full};
+use crate::kernel::ruleset::full;
 use crate::kernel::table_watch::TableWatch;
 
-/// All rules, as the kind of firewall has them.
-#[derive(Debug, PartialEq, Eq)]
+/// The rules of one family that the kernel has.
+#[derive(Debug)]
 pub(super) enum Rules {
-    Nftables(Ruleset),
+    Nftables(Table),
     Iptables(Tables),
 }
 
 impl Rules {
-    pub(super) fn of(plan: &Plan, config: &ProxyConfig) -> Rules {
+    /// Writes all rules in place of whatever is there. Counts the transactions on the table of mode nftables.
+    pub(super) async fn replace(
+        plan: &Plan,
+        config: &ProxyConfig,
+        transactions: &mut u32,
+    ) -> Result<Rules, NetworkError> {
+        let family = config.family();
         match config.mode {
-            ProxyMode::Nftables => Rules::Nftables(nftables::rules_of(plan, config)),
-            ProxyMode::Iptables => Rules::Iptables(iptables::rules_of(plan, config)),
-        }
-    }
-
-    /// From what there is to these. What is unknown or refused is replaced as a whole. Gives the number of transactions on the table
-    /// of mode nftables.
-    pub(super) async fn apply(&self, before: Option<&Rules>) -> Result<u32, NetworkError> {
-        let mut transactions = 0;
-        if before == Some(self) {
-            return Ok(transactions);
-        }
-        match self {
-            Rules::Nftables(new) => {
-                if let Some(Rules::Nftables(old)) = before {
-                    match change_nftables(old, new, &mut transactions).await {
-                        Ok(()) => return Ok(transactions),
-                        Err(error) => {
-                            tracing::warn!(%error, "partial sync of service rules failed; replacing all rules")
-                        }
-                    }
-                }
-                nft::apply("xebec", &full(TABLE, new)).await?;
-                transactions += 1;
-                remove_iptables().await;
+            ProxyMode::Nftables => {
+                let (table, all) = Table::new(plan, config);
+                nft::apply("xebec", &full(&table_name(family), &all)).await?;
+                *transactions += 1;
+                remove_iptables(family).await;
+                Ok(Rules::Nftables(table))
             }
-            Rules::Iptables(new) => {
-                if let Some(Rules::Iptables(old)) = before {
-                    match restore(&new.since(old)).await {
-                        Ok(()) => return Ok(transactions),
-                        Err(error) => {
-                            tracing::warn!(%error, "partial sync of service rules failed; replacing all rules")
-                        }
-                    }
+            ProxyMode::Iptables => {
+                let new = iptables::rules_of(plan, config);
+                let left = Tables::left_behind(&save(family).await?);
+                restore(family, &new.since(&left)).await?;
+                for jump in JUMPS {
+                    ensure(family, jump, RulePosition::First).await?;
                 }
-                replace_iptables(new).await?;
-                remove_nftables().await;
+                remove_nftables(family).await;
+                Ok(Rules::Iptables(new))
             }
         }
-        Ok(transactions)
+    }
+
+    /// Writes what differs from `before`, which [`Plan::merge`] gave.
+    pub(super) async fn change(
+        mut self,
+        before: &Plan,
+        plan: &Plan,
+        config: &ProxyConfig,
+        transactions: &mut u32,
+    ) -> Result<Rules, NetworkError> {
+        if before.services.is_empty() && before.host_ports == plan.host_ports {
+            return Ok(self);
+        }
+        match &mut self {
+            Rules::Nftables(table) => {
+                for step in table.change(before, plan, config) {
+                    nft::apply("xebec", &step).await?;
+                    *transactions += 1;
+                }
+            }
+            Rules::Iptables(old) => {
+                let new = iptables::rules_of(plan, config);
+                if new != *old {
+                    restore(config.family(), &new.since(old)).await?;
+                    *old = new;
+                }
+            }
+        }
+        Ok(self)
     }
 }
 
-async fn change_nftables(old: &Ruleset, new: &Ruleset, done: &mut u32) -> Result<(), NetworkError> {
-    for step in difference(TABLE, old, new) {
-        nft::apply("xebec", &step).await?;
-        *done += 1;
-    }
-    Ok(())
-}
-
-async fn replace_iptables(new: &Tables) -> Result<(), NetworkError> {
-    let left = Tables::left_behind(&save().await?);
-    restore(&new.since(&left)).await?;
-    for jump in JUMPS {
-        ensure(jump, RulePosition::First).await?;
-    }
-    Ok(())
-}
-
-/// Clears away the rules of both modes.
+/// Clears away the rules of both modes in both families.
 pub(crate) async fn remove_rules() {
-    remove_nftables().await;
-    remove_iptables().await;
+    remove_other_families(&[]).await;
+}
+
+/// Clears away the rules of a former run in a family that the cluster no longer has.
+pub(super) async fn remove_other_families(kept: &[IpFamily]) {
+    for family in [IpFamily::V4, IpFamily::V6] {
+        if !kept.contains(&family) {
+            remove_nftables(family).await;
+            remove_iptables(family).await;
+        }
+    }
 }
 
 /// Clears away the rules of a former run in the other mode.
-async fn remove_iptables() {
-    if !is_installed() {
+async fn remove_iptables(family: IpFamily) {
+    // Without a listing, as on a kernel without IPv6, there are no rules either.
+    let saved = match is_installed(family) {
+        true => save(family).await.unwrap_or_default(),
+        false => String::new(),
+    };
+    if !saved.contains(MARKER_COMMENT) {
         return;
     }
     let removed = async {
-        let saved = save().await?;
-        if !saved.contains(MARKER_COMMENT) {
-            return Ok(());
-        }
         for jump in JUMPS {
-            remove(jump).await?;
+            remove(family, jump).await?;
         }
-        restore(&Tables::default().since(&Tables::left_behind(&saved))).await
+        restore(
+            family,
+            &Tables::default().since(&Tables::left_behind(&saved)),
+        )
+        .await
     };
     if let Err(error) = removed.await {
         tracing::warn!(%error, "failed to remove the rules of proxy mode iptables");
     }
 }
 
-async fn remove_nftables() {
-    let text = format!("add table {TABLE}\ndelete table {TABLE}\n");
-    if let Err(error) = nft::apply("xebec", &text).await {
+async fn remove_nftables(family: IpFamily) {
+    let table = table_name(family);
+    if let Err(error) = nft::apply(
+        "xebec",
+        &format!("add table {table}\ndelete table {table}\n"),
+    )
+    .await
+    {
         tracing::debug!(%error, "failed to remove the rules of proxy mode nftables");
     }
 }
@@ -142,10 +158,12 @@ impl Watch {
     }
 
     /// Whether the kernel has rules of this mode.
-    pub(super) async fn has_rules(&self) -> bool {
+    pub(super) async fn has_rules(&self, family: IpFamily) -> bool {
         match self.kind {
-            Kind::Nftables(_) => nft::has_rules(TABLE, "nat-prerouting", "jump services").await,
-            Kind::Iptables(_) => save().await.is_ok_and(|text| is_whole(&text, None)),
+            Kind::Nftables(_) => {
+                nft::has_rules(&table_name(family), "nat-prerouting", "jump services").await
+            }
+            Kind::Iptables(_) => save(family).await.is_ok_and(|text| is_whole(&text, None)),
         }
     }
 
@@ -159,11 +177,17 @@ impl Watch {
     }
 
     /// Whether somebody has changed the rules since the last call. `rules` are those that were written, if any were.
-    pub(super) async fn were_changed(&mut self, rules: Option<&Rules>) -> bool {
+    pub(super) async fn were_changed(&mut self, rules: &[(IpFamily, Option<&Rules>)]) -> bool {
         let changed = match &mut self.kind {
             Kind::Nftables(table) => table.take() > 0,
             Kind::Iptables(watch) => {
-                watch.take() && save().await.is_ok_and(|text| !is_whole(&text, rules))
+                let (due, mut changed) = (watch.take(), false);
+                for (family, rules) in if due { rules } else { &[] } {
+                    changed |= save(*family)
+                        .await
+                        .is_ok_and(|text| !is_whole(&text, *rules));
+                }
+                changed
             }
         };
         std::mem::take(&mut self.lost) || changed

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/proxy/healthcheck/proxy_health.go`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 
+use crate::family::IpFamily;
 use crate::local_node::LocalNode;
 
 /// How long a change may wait for the kernel before the proxy counts as unhealthy, as kube-proxy's.
@@ -30,6 +32,7 @@ struct Progress {
     last_change: Timestamp,
     /// Since when a change waits.
     waiting: Option<Instant>,
+    families: Vec<IpFamily>,
 }
 
 impl Health {
@@ -37,7 +40,12 @@ impl Health {
         Health(Arc::new(Mutex::new(Progress {
             last_change: Timestamp::now(),
             waiting: None,
+            families: vec![IpFamily::V4],
         })))
+    }
+
+    pub(super) fn set_families(&self, families: &[IpFamily]) {
+        self.0.lock().families = families.to_vec();
     }
 
     /// A sync is pending; repeated until it succeeds.
@@ -67,13 +75,7 @@ struct HealthResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     node_eligible: Option<bool>,
     healthy: bool,
-    status: Families,
-}
-
-#[derive(Serialize)]
-struct Families {
-    #[serde(rename = "IPv4")]
-    ipv4: Family,
+    status: BTreeMap<&'static str, Family>,
 }
 
 #[derive(Serialize)]
@@ -87,6 +89,22 @@ struct Family {
 fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
     let (now, healthy) = (Timestamp::now(), health.is_healthy());
     let last_updated = health.0.lock().last_change;
+    let families = health.0.lock().families.clone();
+    let status = |family| {
+        let name = if family == IpFamily::V4 {
+            "IPv4"
+        } else {
+            "IPv6"
+        };
+        let last_updated = last_updated.to_string();
+        (
+            name,
+            Family {
+                last_updated,
+                healthy,
+            },
+        )
+    };
     let good = healthy && node_eligible != Some(false);
     let report = HealthResponse {
         // Of a healthy proxy nothing waits: what it did last is up to date.
@@ -94,12 +112,7 @@ fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
         current_time: now.to_string(),
         node_eligible,
         healthy,
-        status: Families {
-            ipv4: Family {
-                last_updated: last_updated.to_string(),
-                healthy,
-            },
-        },
+        status: families.into_iter().map(status).collect(),
     };
     let code = match good {
         true => StatusCode::OK,

@@ -8,10 +8,12 @@
 mod names;
 pub(super) mod text;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use super::plan::{Plan, PlannedPort, ipv4};
+use super::plan::{Plan, PlannedPort};
 use super::{HostPort, ProxyConfig};
+use crate::family::IpFamily;
 use names::Names;
 use text::{Chains, Tables};
 
@@ -57,13 +59,19 @@ pub(super) fn rules_of(plan: &Plan, config: &ProxyConfig) -> Tables {
         tables: Tables::default(),
     };
     builder.begin();
-    for port in &plan.ports {
+    for port in plan.services.values().flatten() {
         builder.port(port);
     }
     for port in &plan.host_ports {
         builder.host_port(port);
     }
-    builder.end();
+    let ports = plan.services.values().flatten();
+    builder.end(
+        &ports
+            .flat_map(PlannedPort::pool_addresses)
+            .copied()
+            .collect(),
+    );
     builder.tables
 }
 
@@ -79,10 +87,10 @@ fn to(about: &str, address: Option<IpAddr>, protocol: &str, port: u16) -> String
 }
 
 /// The same of a Service.
-fn to_service(planned: &PlannedPort, address: Ipv4Addr) -> String {
+fn to_service(planned: &PlannedPort, address: IpAddr) -> String {
     let about = Names::new(&planned.service, &planned.port).readable;
     let protocol = planned.port.protocol.lowercase();
-    to(&about, Some(address.into()), protocol, planned.port.port)
+    to(&about, Some(address), protocol, planned.port.port)
 }
 
 /// The same of a NodePort.
@@ -105,8 +113,12 @@ impl Builder<'_> {
     fn begin(&mut self) {
         let (cluster, services) = (self.config.cluster_cidr, self.config.service_cidr);
         // From outside to a cluster IP: the response must come back through this node.
-        let outside = format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}");
-        self.nat(SERVICES, outside);
+        if let Some(services) = services {
+            self.nat(
+                SERVICES,
+                format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}"),
+            );
+        }
         self.tables.nat.entry(NODE_PORTS.into()).or_default();
         self.nat(MARK_MASQUERADE, "-j MARK --or-mark 0x4000".into());
         self.nat(POSTROUTING, format!("-m mark ! --mark {MARK} -j RETURN"));
@@ -115,20 +127,35 @@ impl Builder<'_> {
         self.nat(POSTROUTING, "-j MASQUERADE --random-fully".into());
         // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.
         self.filter(REJECT, "-p tcp -j REJECT --reject-with tcp-reset".into());
-        self.filter(
-            REJECT,
-            "-j REJECT --reject-with icmp-port-unreachable".into(),
-        );
+        self.filter(REJECT, "-j REJECT".into());
     }
 
     /// What comes after all Services.
-    fn end(&mut self) {
-        let (dns, services) = (self.config.cluster_dns, self.config.service_cidr);
+    fn end(&mut self, pool_addresses: &BTreeSet<IpAddr>) {
+        let dns = self.config.cluster_dns;
+        // These addresses of the node have no NodePorts. The kernel does not route from ::1 to a pod.
+        let loopback = (self.config.family() == IpFamily::V6).then_some(Ipv6Addr::LOCALHOST.into());
+        for address in pool_addresses.iter().chain(&loopback) {
+            self.nat(SERVICES, format!("-d {address} -j RETURN"));
+        }
         // The cluster DNS has an address of this node, and ports of its own.
-        let node = format!("! -d {dns} -m addrtype --dst-type LOCAL -j {NODE_PORTS}");
-        self.nat(SERVICES, node);
-        self.filter(SERVICES, format!("-d {dns} -j RETURN"));
-        self.filter(SERVICES, format!("-d {services} -j {REJECT}"));
+        let not_dns = dns.map_or_else(String::new, |dns| format!("! -d {dns} "));
+        self.nat(
+            SERVICES,
+            format!("{not_dns}-m addrtype --dst-type LOCAL -j {NODE_PORTS}"),
+        );
+        self.tables.filter.entry(SERVICES.into()).or_default();
+        for address in pool_addresses {
+            for protocol in ["tcp", "udp", "sctp"] {
+                self.filter(SERVICES, format!("-d {address} -p {protocol} -j {REJECT}"));
+            }
+        }
+        if let Some(dns) = dns {
+            self.filter(SERVICES, format!("-d {dns} -j RETURN"));
+        }
+        if let Some(services) = self.config.service_cidr {
+            self.filter(SERVICES, format!("-d {services} -j {REJECT}"));
+        }
     }
 
     fn port(&mut self, planned: &PlannedPort) {
@@ -165,7 +192,7 @@ impl Builder<'_> {
 
     /// Leads packets at these addresses to a chain.
     fn dispatch(&mut self, planned: &PlannedPort, addresses: &[IpAddr], chain: &str) {
-        for ip in ipv4(addresses) {
+        for ip in addresses.iter().copied() {
             let packets = to_service(planned, ip);
             self.nat(SERVICES, format!("{packets} -j {chain}"));
         }
@@ -173,7 +200,7 @@ impl Builder<'_> {
 
     /// Ends packets at these addresses that were not translated.
     fn stop(&mut self, planned: &PlannedPort, addresses: &[IpAddr], how: &str) {
-        for ip in ipv4(addresses) {
+        for ip in addresses.iter().copied() {
             let packets = to_service(planned, ip);
             self.filter(SERVICES, format!("{packets} -j {how}"));
         }
@@ -244,7 +271,7 @@ impl Builder<'_> {
         names: &Names,
         chain: &str,
         planned: &PlannedPort,
-        endpoints: &[SocketAddrV4],
+        endpoints: &[SocketAddr],
     ) {
         let affinity = planned.service.affinity;
         let targets = endpoints
@@ -277,29 +304,24 @@ impl Builder<'_> {
     }
 
     /// Gives packets an endpoint. One that reaches itself must see another client.
-    fn translate(&mut self, chain: &str, protocol: &str, to: SocketAddrV4, also: &str) {
+    fn translate(&mut self, chain: &str, protocol: &str, to: SocketAddr, also: &str) {
         self.nat(chain, format!("-s {} -j {MARK_MASQUERADE}", to.ip()));
         let rule = format!("-p {protocol} -m {protocol} {also}-j DNAT --to-destination {to}");
         self.nat(chain, rule);
     }
 
     fn host_port(&mut self, port: &HostPort) {
-        let IpAddr::V4(pod) = port.pod_ip else {
-            return;
-        };
-        let protocol = port.protocol.lowercase();
-        let (at, entry) = match port.host_ip {
-            Some(IpAddr::V6(ip)) if !ip.is_unspecified() => return,
-            Some(ip) if !ip.is_unspecified() => (Some(ip), SERVICES),
-            _ => (None, NODE_PORTS),
-        };
-        let pod = SocketAddrV4::new(pod, port.container_port);
+        let (protocol, at) = (port.protocol.lowercase(), port.address());
+        let entry = if at.is_some() { SERVICES } else { NODE_PORTS };
+        let pod = SocketAddr::new(port.pod_ip, port.container_port);
         let chain = names::host_port(port);
         let packets = to("hostPort", at, protocol, port.host_port);
         self.nat(entry, format!("{packets} -j {chain}"));
         // A client on the host's loopback network: its address means nothing elsewhere.
         self.tables.nat.remove(&chain);
-        self.nat(&chain, format!("-s 127.0.0.0/8 -j {MARK_MASQUERADE}"));
+        if pod.is_ipv4() {
+            self.nat(&chain, format!("-s 127.0.0.0/8 -j {MARK_MASQUERADE}"));
+        }
         self.translate(&chain, protocol, pod, "");
     }
 }

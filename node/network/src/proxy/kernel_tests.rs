@@ -1,6 +1,7 @@
 //! The whole path of a packet in a real kernel: a node, its pods and an outsider, each in a network namespace. Both kinds of firewall
 //! pass the same tests.
 
+mod families;
 mod undone;
 
 use std::io::{ErrorKind, Read, Write};
@@ -14,6 +15,7 @@ use serde_json::json;
 use super::apply::Kernel;
 use super::plan::Plan;
 use super::{HostPort, ProxyConfig};
+use crate::family::IpFamily;
 use crate::pod_network::{self, NetworkConfig};
 use crate::proxy::ProxyMode;
 use crate::services::{Protocol, ServiceInfo, ServiceState, SliceInfo};
@@ -33,13 +35,13 @@ struct Testbed {
 }
 
 fn config(mode: ProxyMode) -> ProxyConfig {
-    ProxyConfig {
-        mode,
-        node_name: "a".into(),
-        cluster_cidr: "10.42.0.0/16".parse().expect("network"),
-        service_cidr: "10.43.0.0/16".parse().expect("network"),
-        cluster_dns: "10.43.0.10".parse().expect("address"),
-    }
+    ProxyConfig::example(mode, IpFamily::V4)
+}
+
+async fn as_in_production(mut config: ProxyConfig) -> ProxyConfig {
+    config.endpoint_maps =
+        crate::kernel::nft::is_at_least(super::nftables::ENDPOINT_MAPS_SINCE).await;
+    config
 }
 
 impl Testbed {
@@ -51,14 +53,7 @@ impl Testbed {
         node.ip("addr add 192.0.2.2/24 dev uplink");
         outside.ip("addr add 192.0.2.1/24 dev eth0");
         outside.ip("route add 10.43.0.0/16 via 192.0.2.2");
-        let network = NetworkConfig {
-            agent_dir: dir.path().to_owned(),
-            pod_cidr: "10.42.0.0/24".parse().expect("network"),
-            cluster_cidr: config(mode).cluster_cidr,
-            service_cidr: config(mode).service_cidr,
-            cluster_dns: config(mode).cluster_dns,
-            cni_results: dir.path().to_owned(),
-        };
+        let network = crate::testbed::network(dir.path(), &["10.42.0.0/24"]);
         // Twice: it may be repeated.
         for network in [network.clone(), network.clone()] {
             node.block_on(|| async move { pod_network::configure(&network).await })
@@ -87,9 +82,13 @@ impl Testbed {
         let state = services(&spec, pods);
         let (kernel, config) = (self.kernel.clone(), config(self.mode));
         self.node.block_on(move || async move {
-            let mut current = kernel.lock().take().unwrap_or_default();
-            let plan = Plan::new(&state, &config, "", &host_ports);
-            let applied = current.sync_rules(&plan, &config).await;
+            let config = as_in_production(config).await;
+            let mut current = kernel
+                .lock()
+                .take()
+                .unwrap_or_else(|| Kernel::new(config.clone()));
+            let plan = Plan::new(&state, None, &config, "", &host_ports);
+            let applied = current.sync_rules(plan).await;
             applied.expect("rules are accepted");
             *kernel.lock() = Some(current);
         });
@@ -149,11 +148,11 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
     pod.ip(&format!("addr add {}/24 dev eth0", pod_ip(index)));
     pod.ip("route add default via 10.42.0.1");
     pod.run(move || {
-        let tcp = TcpListener::bind("0.0.0.0:8080").expect("listen");
+        let tcp = TcpListener::bind("[::]:8080").expect("listen");
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
                 std::thread::spawn(move || {
-                    let client = stream.peer_addr().expect("peer").ip();
+                    let client = stream.peer_addr().expect("peer").ip().to_canonical();
                     let mut byte = [0];
                     while stream.read_exact(&mut byte).is_ok() {
                         let _ = stream.write_all(format!("{index} {client}\n").as_bytes());
@@ -161,11 +160,14 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
                 });
             }
         });
-        let udp = UdpSocket::bind("0.0.0.0:8080").expect("bind");
+        let udp = UdpSocket::bind("[::]:8080").expect("bind");
         std::thread::spawn(move || {
             let mut buffer = [0; 16];
             while let Ok((_, client)) = udp.recv_from(&mut buffer) {
-                let _ = udp.send_to(format!("{index} {}\n", client.ip()).as_bytes(), client);
+                let _ = udp.send_to(
+                    format!("{index} {}\n", client.ip().to_canonical()).as_bytes(),
+                    client,
+                );
             }
         });
     });
@@ -257,6 +259,7 @@ fn changing_endpoints_refuse_nobody() {
     /// Each is a chance for a packet to be in the rules while they change.
     const CHANGES: usize = 100;
     each_mode(false, |testbed| {
+        let plain = json!({"ports": [{"port": 80}]});
         testbed.serve(web(), &[0, 1, 2], Vec::new());
         let done = Arc::new(AtomicBool::new(false));
         let until = done.clone();
@@ -272,7 +275,13 @@ fn changing_endpoints_refuse_nobody() {
             let client = scope.spawn(|| testbed.outside.run(client));
             for change in 0..CHANGES {
                 let pods: &[usize] = if change % 2 == 0 { &[0, 1] } else { &[0, 1, 2] };
-                testbed.serve(web(), pods, Vec::new());
+                // With a chain of its own, and in the maps that Services share.
+                let spec = if change % 10 < 5 {
+                    web()
+                } else {
+                    plain.clone()
+                };
+                testbed.serve(spec, pods, Vec::new());
             }
             done.store(true, Ordering::Relaxed);
             client.join().expect("the client does not panic")
@@ -403,9 +412,15 @@ fn host_ports_lead_to_their_pod() {
 }
 
 /// A UDP socket in a namespace that always sends from one port.
-fn talker(from: &Namespace, to: &'static str) -> UdpSocket {
+fn talker(from: &Namespace, to: &str) -> UdpSocket {
+    let to = to.to_owned();
     from.run(move || {
-        let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
+        let any = if to.starts_with('[') {
+            "[::]:0"
+        } else {
+            "0.0.0.0:0"
+        };
+        let socket = UdpSocket::bind(any).expect("bind");
         socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         socket.connect(to).expect("connect");
         socket
@@ -520,14 +535,13 @@ fn one_mode_clears_away_the_other() {
         }
         let left = testbed.node.block_on(move || async move {
             let config = config(other);
-            let plan = Plan::new(&ServiceState::default(), &config, "", &[]);
-            let applied = Kernel::default().sync_rules(&plan, &config).await;
+            let plan = Plan::new(&ServiceState::default(), None, &config, "", &[]);
+            let applied = Kernel::new(config).sync_rules(plan).await;
             applied.expect("rules are accepted");
-            let chains = crate::kernel::iptables::save()
+            let chains = crate::kernel::iptables::save(IpFamily::V4)
                 .await
                 .expect("iptables-save");
-            let table =
-                crate::kernel::nft::has_rules(super::nftables::TABLE, "services", "vmap").await;
+            let table = crate::kernel::nft::has_rules("ip xebec", "services", "vmap").await;
             (
                 table,
                 chains.contains("KUBE-"),

@@ -5,49 +5,49 @@
 //!
 //! Upstream: `pkg/proxy/nftables`.
 
+mod base;
 mod names;
+mod table;
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use names::Names;
+use names::{Names, identifier};
+pub(super) use table::Table;
 
-use super::plan::{Plan, PlannedPort, ipv4};
+use super::plan::PlannedPort;
 use super::{HostPort, ProxyConfig};
+use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::services::{ServiceInfo, ServicePort};
 
-/// The table that belongs to the proxy alone.
-pub(super) const TABLE: &str = "ip xebec";
-/// The bit of the packet mark that asks for masquerading; the one that kube-proxy uses too.
-const MASQUERADE_MARK: &str = "0x4000";
+/// The first version of `nft` that is known to take `numgen` in the key of a named map.
+pub(super) const ENDPOINT_MAPS_SINCE: [u32; 3] = [1, 0, 6];
+/// With a number behind it: the map and the chain of all cluster IPs that have so many endpoints.
+const ENDPOINT_MAP: &str = "endpoints-";
 
-/// The rules of a plan. The same input gives the same text.
-pub(super) fn rules_of(plan: &Plan, config: &ProxyConfig) -> Ruleset {
-    let mut builder = Builder {
-        config,
-        ruleset: Ruleset::default(),
-        hairpins: BTreeSet::new(),
-    };
-    builder.base();
-    for port in &plan.ports {
-        builder.port(port);
-    }
-    for host_port in &plan.host_ports {
-        builder.host_port(host_port);
-    }
-    for ip in std::mem::take(&mut builder.hairpins) {
-        let pair = format!("{ip} . {ip}");
-        builder.ruleset.element("hairpins", pair, String::new());
-    }
+/// The table that belongs to the proxy alone.
+pub(super) fn table_name(family: IpFamily) -> String {
+    format!("{} xebec", family.nft())
+}
+
+/// The rules of one Service. The same input gives the same text.
+fn service_rules(ports: &[PlannedPort], config: &ProxyConfig) -> Ruleset {
+    let mut builder = Builder::new(config);
+    ports.iter().for_each(|port| builder.port(port));
+    builder.ruleset
+}
+
+fn host_port_rules(ports: &[HostPort], config: &ProxyConfig) -> Ruleset {
+    let mut builder = Builder::new(config);
+    ports.iter().for_each(|port| builder.host_port(port));
     builder.ruleset
 }
 
 struct Builder<'a> {
     config: &'a ProxyConfig,
+    /// `ip` or `ip6`.
+    ip: &'static str,
     ruleset: Ruleset,
-    /// Local endpoints: each may reach itself through a Service.
-    hairpins: BTreeSet<Ipv4Addr>,
 }
 
 fn rules<const N: usize>(rules: [String; N]) -> Vec<String> {
@@ -55,127 +55,53 @@ fn rules<const N: usize>(rules: [String; N]) -> Vec<String> {
 }
 
 impl Builder<'_> {
-    /// Sets, hooks and the chains that do not depend on any Service.
-    fn base(&mut self) {
-        self.sets();
-        self.translation();
-        self.reject_chain();
-    }
-
-    fn sets(&mut self) {
-        let set = &mut self.ruleset;
-        set.set(
-            "map",
-            "service-ips",
-            "type ipv4_addr . inet_proto . inet_service : verdict;",
-        );
-        set.set(
-            "map",
-            "service-node-ports",
-            "type inet_proto . inet_service : verdict;",
-        );
-        set.set(
-            "map",
-            "host-ports",
-            "type inet_proto . inet_service : verdict;",
-        );
-        set.set(
-            "set",
-            "no-endpoint-ips",
-            "type ipv4_addr . inet_proto . inet_service;",
-        );
-        set.set(
-            "set",
-            "no-endpoint-node-ports",
-            "type inet_proto . inet_service;",
-        );
-        set.set("set", "hairpins", "type ipv4_addr . ipv4_addr;");
-    }
-
-    /// Where packets to Services get their endpoints, and where some get another source.
-    fn translation(&mut self) {
-        let ProxyConfig {
-            cluster_cidr,
-            service_cidr,
-            cluster_dns,
-            ..
-        } = self.config;
-        let set = &mut self.ruleset;
-        set.fixed_chain(
-            "mark-masquerade",
-            rules([format!("meta mark set meta mark or {MASQUERADE_MARK}")]),
-        );
-        set.fixed_chain(
-            "services",
-            rules([
-                // From outside to a cluster IP: the response must come back through this node.
-                format!("ip saddr != {cluster_cidr} ip daddr {service_cidr} jump mark-masquerade"),
-                "ip daddr . meta l4proto . th dport vmap @service-ips".to_owned(),
-                // The cluster DNS has an address of this node, and ports of its own.
-                format!("ip daddr {cluster_dns} return"),
-                "fib daddr type local meta l4proto . th dport vmap @service-node-ports".to_owned(),
-                "fib daddr type local meta l4proto . th dport vmap @host-ports".to_owned(),
-            ]),
-        );
-        let services = || rules(["jump services".to_owned()]);
-        set.hook(
-            "nat-prerouting",
-            "type nat hook prerouting priority dstnat; policy accept;",
-            services(),
-        );
-        set.hook(
-            "nat-output",
-            "type nat hook output priority -100; policy accept;",
-            services(),
-        );
-        set.hook(
-            "nat-postrouting",
-            "type nat hook postrouting priority srcnat - 5; policy accept;",
-            rules([
-                format!(
-                    "meta mark & {MASQUERADE_MARK} == {MASQUERADE_MARK} meta mark set meta mark xor {MASQUERADE_MARK} \
-                     masquerade fully-random"
-                ),
-                "ct status dnat ip saddr . ip daddr @hairpins masquerade fully-random".to_owned(),
-                // A client on the host's loopback network: its address means nothing elsewhere.
-                "ct status dnat oifname != \"lo\" ip saddr 127.0.0.0/8 masquerade fully-random".to_owned(),
-            ]),
-        );
-    }
-
-    /// Where packets to Services without endpoints end.
-    fn reject_chain(&mut self) {
-        let ProxyConfig {
-            service_cidr,
-            cluster_dns,
-            ..
-        } = self.config;
-        let set = &mut self.ruleset;
-        set.fixed_chain(
-            "refuse",
-            // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.
-            rules([
-                "meta l4proto tcp reject with tcp reset".to_owned(),
-                "reject with icmp type port-unreachable".to_owned(),
-            ]),
-        );
-        set.fixed_chain(
-            "no-endpoints",
-            rules([
-                "ip daddr . meta l4proto . th dport @no-endpoint-ips goto refuse".to_owned(),
-                "fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse"
-                    .to_owned(),
-                format!("ip daddr {service_cidr} ip daddr != {cluster_dns} goto refuse"),
-            ]),
-        );
-        for hook in ["input", "forward", "output"] {
-            let specification = format!("type filter hook {hook} priority filter; policy accept;");
-            set.hook(
-                &format!("filter-{hook}"),
-                &specification,
-                rules(["ct state new jump no-endpoints".to_owned()]),
-            );
+    fn new(config: &ProxyConfig) -> Builder<'_> {
+        Builder {
+            config,
+            ip: config.family().nft(),
+            ruleset: base::sets(config.family()),
         }
+    }
+
+    /// A local endpoint may reach itself through a Service.
+    fn hairpin(&mut self, ip: IpAddr) {
+        self.ruleset
+            .element("hairpins", format!("{ip} . {ip}"), String::new());
+    }
+
+    /// Puts a cluster IP's endpoints into the map of all that have as many. It has no chain of its own then: both `nft` and the kernel
+    /// go through all chains for every change, but not through the elements of a map.
+    fn map_endpoints(&mut self, planned: &PlannedPort, endpoints: &[SocketAddr]) {
+        let (ip, count, port) = (self.ip, endpoints.len(), &planned.port);
+        let name = format!("{ENDPOINT_MAP}{count}");
+        let key = format!("{ip} daddr . meta l4proto . th dport . numgen random mod {count}");
+        if !self.ruleset.sets.contains_key(&name) {
+            self.ruleset.set(
+                "map",
+                &name,
+                &format!("typeof {key} : {ip} daddr . th dport;"),
+            );
+            let rule = format!("meta l4proto {{ tcp, udp, sctp }} dnat {ip} to {key} map @{name}");
+            // Twice: a lookup may miss an element that is replaced at that moment.
+            self.ruleset.fixed_chain(&name, rules([rule.clone(), rule]));
+        }
+        for address in &planned.service.cluster_ips {
+            for (i, to) in endpoints.iter().enumerate() {
+                let key = format!(
+                    "{address} . {} . {} . {i}",
+                    port.protocol.lowercase(),
+                    port.port
+                );
+                self.ruleset
+                    .element(&name, key, format!("{} . {}", to.ip(), to.port()));
+            }
+        }
+        self.dispatch(
+            "service-ips",
+            &planned.service.cluster_ips,
+            port,
+            &format!("goto {name}"),
+        );
     }
 
     fn port(&mut self, planned: &PlannedPort) {
@@ -184,12 +110,23 @@ impl Builder<'_> {
             port,
             endpoints,
         } = planned;
+        for ip in planned.pool_addresses() {
+            self.ruleset
+                .element("pool-addresses", ip.to_string(), String::new());
+        }
         if planned.is_unavailable() {
             self.unavailable(service, port);
             return;
         }
-        let locals = endpoints.local.iter().map(|address| *address.ip());
-        self.hairpins.extend(locals);
+        for local in &endpoints.local {
+            self.hairpin(local.ip());
+        }
+        let is_plain =
+            service.affinity.is_none() && !planned.has_external() && !planned.uses_local();
+        if self.config.endpoint_maps && is_plain && !endpoints.cluster.is_empty() {
+            self.map_endpoints(planned, &endpoints.cluster);
+            return;
+        }
         let names = Names::new(service, port);
         let cluster = self.balance(&names, "svc", service, port, &endpoints.cluster);
         let local = if planned.uses_local() {
@@ -230,7 +167,7 @@ impl Builder<'_> {
 
     /// Puts a port at addresses into a set or map.
     fn dispatch(&mut self, set: &str, addresses: &[IpAddr], port: &ServicePort, verdict: &str) {
-        for ip in ipv4(addresses) {
+        for ip in addresses {
             let key = format!("{ip} . {} . {}", port.protocol.lowercase(), port.port);
             self.ruleset.element(set, key, verdict.to_owned());
         }
@@ -251,7 +188,7 @@ impl Builder<'_> {
         prefix: &str,
         service: &ServiceInfo,
         port: &ServicePort,
-        endpoints: &[SocketAddrV4],
+        endpoints: &[SocketAddr],
     ) -> String {
         if endpoints.is_empty() {
             return "drop".to_owned();
@@ -277,7 +214,7 @@ impl Builder<'_> {
                 for (i, address) in endpoints.iter().enumerate() {
                     let (remembered, target) =
                         self.sticky(names, protocol, *address, affinity.timeout_seconds);
-                    rules.push(format!("ip saddr @{remembered} goto {target}"));
+                    rules.push(format!("{} saddr @{remembered} goto {target}", self.ip));
                     targets.push(format!("{i} : goto {target}"));
                 }
                 rules.push(format!(
@@ -296,22 +233,19 @@ impl Builder<'_> {
         &mut self,
         names: &Names,
         protocol: &str,
-        address: SocketAddrV4,
+        address: SocketAddr,
         seconds: u32,
     ) -> (String, String) {
-        let endpoint_id = format!("{}/{}", address.ip(), address.port());
+        let endpoint_id = format!("{}/{}", identifier(address.ip()), address.port());
         // The timeout is part of the name, since a set's specification cannot be changed.
         let remembered = names.endpoint(&format!("clients{seconds}s"), &endpoint_id);
         let target = names.endpoint("ep", &endpoint_id);
-        let specification = format!("type ipv4_addr; flags dynamic, timeout; timeout {seconds}s;");
+        let kind = self.config.family().nft_type();
+        let specification = format!("type {kind}; flags dynamic, timeout; timeout {seconds}s;");
         self.ruleset.set("set", &remembered, &specification);
         let rules = rules([
-            format!("update @{remembered} {{ ip saddr }}"),
-            format!(
-                "meta l4proto {protocol} dnat to {}:{}",
-                address.ip(),
-                address.port()
-            ),
+            format!("update @{remembered} {{ {} saddr }}", self.ip),
+            format!("meta l4proto {protocol} dnat to {address}"),
         ]);
         let target = self.ruleset.chain(&target, rules);
         (remembered, target)
@@ -330,7 +264,7 @@ impl Builder<'_> {
         let rules = if service.external_local {
             // Pods and this node itself are no outsiders: they may use every endpoint.
             rules([
-                format!("ip saddr {cluster_cidr} {cluster}"),
+                format!("{} saddr {cluster_cidr} {cluster}", self.ip),
                 "fib saddr type local jump mark-masquerade".to_owned(),
                 format!("fib saddr type local {cluster}"),
                 local.to_owned(),
@@ -351,7 +285,7 @@ impl Builder<'_> {
         // One rule per range: the ranges of a set may not overlap.
         let mut rules: Vec<String> = ranges
             .iter()
-            .map(|range| format!("ip saddr {range} {entry}"))
+            .map(|range| format!("{} saddr {range} {entry}", self.ip))
             .collect();
         rules.push("drop".to_owned());
         let chain = self.ruleset.chain(&chain, rules);
@@ -359,32 +293,21 @@ impl Builder<'_> {
     }
 
     fn host_port(&mut self, host_port: &HostPort) {
-        let (IpAddr::V4(pod_ip), protocol) = (host_port.pod_ip, host_port.protocol.lowercase())
-        else {
-            return;
-        };
+        let (protocol, port) = (host_port.protocol.lowercase(), host_port.host_port);
+        let pod = SocketAddr::new(host_port.pod_ip, host_port.container_port);
         let chain = format!(
-            "host-{protocol}/{}-{pod_ip}/{}",
-            host_port.host_port, host_port.container_port
+            "host-{protocol}/{port}-{}/{}",
+            identifier(pod.ip()),
+            pod.port()
         );
-        let rule = format!(
-            "meta l4proto {protocol} dnat to {pod_ip}:{}",
-            host_port.container_port
-        );
+        let rule = format!("meta l4proto {protocol} dnat to {pod}");
         let chain = self.ruleset.chain(&chain, rules([rule]));
-        self.hairpins.insert(pod_ip);
-        let verdict = format!("goto {chain}");
-        match host_port.host_ip {
-            Some(IpAddr::V4(ip)) if !ip.is_unspecified() => {
-                let key = format!("{ip} . {protocol} . {}", host_port.host_port);
-                self.ruleset.element("service-ips", key, verdict);
-            }
-            Some(IpAddr::V6(ip)) if !ip.is_unspecified() => {}
-            _ => {
-                let key = format!("{protocol} . {}", host_port.host_port);
-                self.ruleset.element("host-ports", key, verdict);
-            }
-        }
+        self.hairpin(pod.ip());
+        let (set, key) = match host_port.address() {
+            Some(ip) => ("service-ips", format!("{ip} . {protocol} . {port}")),
+            None => ("host-ports", format!("{protocol} . {port}")),
+        };
+        self.ruleset.element(set, key, format!("goto {chain}"));
     }
 }
 

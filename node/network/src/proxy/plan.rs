@@ -1,30 +1,34 @@
-//! What Services and host ports ask for, for every proxy mode: a pure function of the cluster and this node.
+//! What Services and host ports ask for in one address family, for every proxy mode: a pure function of the cluster and this node.
 //!
 //! It must not know rules.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
+
+use ipnet::IpNet;
 
 use super::endpoints::{NodeTopology, PortEndpoints, endpoints, ready_here};
 use super::udp::UdpFrontends;
 use super::{HostPort, ProxyConfig};
+use crate::family::IpFamily;
 use crate::services::{Key, ServiceInfo, ServicePort, ServiceState};
 
-/// Everything that the proxy does.
+/// What the proxy does for all Services, or for some.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Ports at addresses of Services.
-    pub(super) ports: Vec<PlannedPort>,
+    pub(super) services: BTreeMap<Key, Vec<PlannedPort>>,
     pub(super) host_ports: Vec<HostPort>,
-    pub(super) udp: UdpFrontends,
     /// Services whose load balancers ask this node.
     pub(super) health_checks: BTreeMap<Key, HealthCheck>,
+    /// The Services that it speaks of, with or without ports; `None` for all.
+    scope: Option<BTreeSet<Key>>,
 }
 
 /// A port of a Service that has addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PlannedPort {
+    /// With the addresses and source ranges of this family only.
     pub(super) service: Arc<ServiceInfo>,
     pub(super) port: ServicePort,
     pub(super) endpoints: PortEndpoints,
@@ -38,43 +42,137 @@ pub(super) struct HealthCheck {
 }
 
 impl Plan {
-    /// The same input gives the same plan. `zone` is the node's.
+    /// The plan of the Services in `scope`, or of all. The same input gives the same plan. `zone` is the node's.
     pub(super) fn new(
         state: &ServiceState,
+        scope: Option<&BTreeSet<Key>>,
         config: &ProxyConfig,
         zone: &str,
         host_ports: &[HostPort],
     ) -> Plan {
-        let node = config.node_name.as_str();
+        let (node, family) = (config.node_name.as_str(), config.family());
+        let here = NodeTopology { node, zone, family };
+        let host_ports = host_ports.iter().filter(|port| port.is_in(family));
         let mut plan = Plan {
-            host_ports: host_ports.to_vec(),
+            host_ports: host_ports.cloned().collect(),
+            scope: scope.cloned(),
             ..Plan::default()
         };
-        for service in state.services() {
-            if !service.proxied || service.cluster_ips.contains(&config.cluster_dns) {
-                continue;
-            }
-            for port in &service.ports {
-                let endpoints = endpoints(state, service, port, NodeTopology { node, zone });
-                plan.udp.service(service, port, &endpoints);
-                if !service.headless {
-                    plan.ports.push(PlannedPort {
-                        service: service.clone(),
-                        port: port.clone(),
-                        endpoints,
-                    });
-                }
-            }
+        let services: Vec<_> = match scope {
+            Some(keys) => keys
+                .iter()
+                .filter_map(|key| state.service(&key.0, &key.1))
+                .collect(),
+            None => state.services().collect(),
+        };
+        for service in services.into_iter().filter(|s| is_proxied(s, config)) {
+            let service = in_family(service, config);
+            let ports = service.ports.iter().map(|port| PlannedPort {
+                service: service.clone(),
+                port: port.clone(),
+                endpoints: endpoints(state, &service, port, here),
+            });
+            plan.services.insert(service.key(), ports.collect());
             if service.health_check_node_port != 0 {
                 let check = HealthCheck {
                     port: service.health_check_node_port,
-                    endpoints: ready_here(state, service, node),
+                    endpoints: ready_here(state, &service, here),
                 };
                 plan.health_checks.insert(service.key(), check);
             }
         }
-        host_ports.iter().for_each(|port| plan.udp.host_port(port));
         plan
+    }
+
+    /// Takes over a newer plan, at a cost that grows with its scope alone. Gives what was planned before for the Services that differ,
+    /// and the former host ports.
+    pub(super) fn merge(&mut self, mut newer: Plan) -> Plan {
+        let all = || {
+            self.services
+                .keys()
+                .chain(newer.services.keys())
+                .cloned()
+                .collect()
+        };
+        let scope = newer.scope.take().unwrap_or_else(all);
+        let mut before = Plan {
+            host_ports: std::mem::replace(&mut self.host_ports, newer.host_ports),
+            ..Plan::default()
+        };
+        for key in scope {
+            match newer.health_checks.remove(&key) {
+                Some(check) => self.health_checks.insert(key.clone(), check),
+                None => self.health_checks.remove(&key),
+            };
+            let old = match newer.services.remove(&key) {
+                Some(ports) => self.services.insert(key.clone(), ports),
+                None => self.services.remove(&key),
+            };
+            if old.as_ref() != self.services.get(&key) {
+                before.services.insert(key, old.unwrap_or_default());
+            }
+        }
+        before
+    }
+
+    /// The ports of one Service.
+    pub(super) fn ports_of(&self, key: &Key) -> &[PlannedPort] {
+        self.services.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Where UDP clients of these Services and of host ports send to.
+    pub(super) fn udp<'a>(&self, services: impl Iterator<Item = &'a Key>) -> UdpFrontends {
+        let mut udp = UdpFrontends::default();
+        for planned in services.flat_map(|key| self.ports_of(key)) {
+            udp.service(&planned.service, &planned.port, &planned.endpoints);
+        }
+        self.host_ports.iter().for_each(|port| udp.host_port(port));
+        udp
+    }
+}
+
+/// A Service has rules in the families of its cluster IPs.
+fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
+    let served_here = |ip| Some(ip) == config.cluster_dns && !service.has_selector;
+    let cluster_ip = config.family().address(&service.cluster_ips);
+    config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
+}
+
+/// A Service as one family sees it. As with kube-proxy, source ranges restrict their own family only.
+fn in_family(service: &Arc<ServiceInfo>, config: &ProxyConfig) -> Arc<ServiceInfo> {
+    let ours = |ip: &IpAddr| IpFamily::of(*ip) == config.family();
+    let mut seen = ServiceInfo::clone(service);
+    seen.cluster_ips.retain(ours);
+    seen.external_ips.retain(ours);
+    seen.load_balancer_ips.retain(ours);
+    let ranges = &mut seen.source_ranges;
+    ranges.retain(|range| ours(&range.addr()));
+    if ranges.iter().any(|range| range.prefix_len() == 0) {
+        ranges.clear();
+    }
+    // A node that holds a load balancer's address uses it as the source of its own connections there.
+    if config
+        .node_ip
+        .is_some_and(|ip| ranges.iter().any(|range| range.contains(&ip)))
+    {
+        ranges.extend(seen.load_balancer_ips.iter().copied().map(IpNet::from));
+    }
+    if seen == **service {
+        service.clone()
+    } else {
+        Arc::new(seen)
+    }
+}
+
+impl HostPort {
+    /// The one address of the node that it is on, unless it is on all.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        self.host_ip.filter(|ip| !ip.is_unspecified())
+    }
+
+    fn is_in(&self, family: IpFamily) -> bool {
+        let mut addresses = self.address().into_iter().chain([self.pod_ip]);
+        addresses.all(|ip| IpFamily::of(ip) == family)
     }
 }
 
@@ -99,21 +197,14 @@ impl PlannedPort {
     /// The networks that may use the load balancer's addresses; none if all may.
     pub(super) fn source_ranges(&self) -> Vec<String> {
         let ranges = self.service.source_ranges.iter();
-        let ranges: Vec<String> = ranges
-            .filter(|range| matches!(range.addr(), IpAddr::V4(_)))
-            .map(|range| range.trunc().to_string())
-            .collect();
-        match ranges.iter().any(|range| range == "0.0.0.0/0") {
-            true => Vec::new(),
-            false => ranges,
+        ranges.map(|range| range.trunc().to_string()).collect()
+    }
+
+    /// The addresses that a node holds for this Service alone. They must not lead to the node's own ports.
+    pub(super) fn pool_addresses(&self) -> &[IpAddr] {
+        match self.service.pool_address {
+            true => &self.service.load_balancer_ips,
+            false => &[],
         }
     }
-}
-
-/// The IPv4 addresses among others.
-pub(super) fn ipv4(addresses: &[IpAddr]) -> impl Iterator<Item = Ipv4Addr> {
-    addresses.iter().filter_map(|address| match address {
-        IpAddr::V4(address) => Some(*address),
-        IpAddr::V6(_) => None,
-    })
 }

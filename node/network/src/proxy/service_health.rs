@@ -3,7 +3,6 @@
 //! Upstream: `pkg/proxy/healthcheck/service_health.go`.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -12,7 +11,6 @@ use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use node_io::connections;
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -88,9 +86,12 @@ impl HealthChecks {
         }
     }
 
-    async fn listen(&self, key: &Key, check: HealthCheck) -> std::io::Result<Listener> {
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, check.port));
-        let listener = TcpListener::bind(address).await?;
+    async fn listen(
+        &self,
+        key: &Key,
+        check: HealthCheck,
+    ) -> Result<Listener, connections::ListenError> {
+        let listener = connections::bind(connections::all_addresses(check.port)).await?;
         let endpoints = Arc::new(AtomicUsize::new(check.endpoints));
         let state = HandlerState {
             service: key.clone(),

@@ -65,10 +65,17 @@ impl Startup {
     }
 
     /// These ports, and behind them the saved ones of pods. The cluster DNS reports its own at once.
-    pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: IpAddr) -> Vec<HostPort> {
-        let key = |port: &HostPort| (port.host_ip, port.host_port, port.protocol);
+    pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: &[IpAddr]) -> Vec<HostPort> {
+        let key = |port: &HostPort| {
+            (
+                port.host_ip,
+                port.host_port,
+                port.protocol,
+                port.pod_ip.is_ipv4(),
+            )
+        };
         let saved = self.host_ports.iter().filter(|saved| {
-            saved.pod_ip != cluster_dns && known.iter().all(|port| key(port) != key(saved))
+            !cluster_dns.contains(&saved.pod_ip) && known.iter().all(|port| key(port) != key(saved))
         });
         known.iter().chain(saved).cloned().collect()
     }
@@ -109,7 +116,7 @@ mod tests {
 
     #[test]
     fn host_ports_stay_until_pods_had_time_to_report_theirs() {
-        let (now, dns) = (Instant::now(), IpAddr::from([10, 43, 0, 10]));
+        let (now, dns) = (Instant::now(), &[IpAddr::from([10, 43, 0, 10])]);
         let mut restarted = start(true);
         assert_eq!(restarted.listed(now), Some(HOST_PORT_GRACE));
         let known = [port(1, 9)];

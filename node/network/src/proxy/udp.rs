@@ -45,7 +45,7 @@ impl UdpFrontends {
         let node = (port.node_port != 0).then_some(Frontend::Node(port.node_port));
         for front in fronts.chain(node) {
             let serving = endpoints.serving.iter();
-            self.add(front, serving.map(|address| (*address).into()).collect());
+            self.add(front, serving.copied().collect());
         }
     }
 
@@ -54,11 +54,9 @@ impl UdpFrontends {
         if port.protocol != Protocol::Udp {
             return;
         }
-        let front = match port.host_ip {
-            Some(ip) if !ip.is_unspecified() => {
-                Frontend::Address(SocketAddr::new(ip, port.host_port))
-            }
-            _ => Frontend::Node(port.host_port),
+        let front = match port.address() {
+            Some(ip) => Frontend::Address(SocketAddr::new(ip, port.host_port)),
+            None => Frontend::Node(port.host_port),
         };
         let pod = SocketAddr::new(port.pod_ip, port.container_port);
         self.add(front, [pod].into());

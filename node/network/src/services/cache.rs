@@ -2,23 +2,30 @@
 //!
 //! It must not know what is done with the state.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt, TryStream, TryStreamExt};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ApiResource;
 use kube::runtime::watcher::{self, Event};
 use kube::runtime::{WatchStreamExt, watcher as watch_objects};
 use node_io::WatchBackoff;
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use super::model::{Key, Service, ServiceInfo, SliceInfo};
 use super::state::ServiceState;
+
+/// With more changed Services than this, all count as changed.
+const MAX_CHANGED: usize = 10_000;
 
 /// The state of all Services and EndpointSlices, kept up to date.
 #[derive(Debug)]
 pub struct ServiceCache {
     state: RwLock<ServiceState>,
     progress: watch::Sender<Progress>,
+    /// The Services that changed since [`Self::take_changed`]; `None` if any may have.
+    changed: Mutex<Option<BTreeSet<Key>>>,
 }
 
 /// How far the cache is.
@@ -58,6 +65,7 @@ impl ServiceCache {
         ServiceCache {
             state: RwLock::default(),
             progress: watch::Sender::new(Progress::default()),
+            changed: Mutex::default(),
         }
     }
 
@@ -74,10 +82,38 @@ impl ServiceCache {
         self.progress.subscribe()
     }
 
+    /// The Services that changed, or whose slices did, since the last call; `None` if any may have. For one reader: the proxy.
+    pub(crate) fn take_changed(&self) -> Option<BTreeSet<Key>> {
+        self.changed.lock().replace(BTreeSet::new())
+    }
+
+    /// Changes one object, and notes its Service: a slice may leave one for another.
+    fn update<F: Watched>(
+        &self,
+        object: &F::Object,
+        change: impl FnOnce(&mut ServiceState, &Key) -> bool,
+    ) -> bool {
+        let Some(key) = F::key(object) else {
+            return false;
+        };
+        let mut state = self.state.write();
+        let before = F::service(&state, &key);
+        if !change(&mut state, &key) {
+            return false;
+        }
+        let mut changed = self.changed.lock();
+        changed.take_if(|keys| keys.len() >= MAX_CHANGED);
+        if let Some(keys) = changed.as_mut() {
+            keys.extend(before.into_iter().chain(F::service(&state, &key)));
+        }
+        true
+    }
+
     /// Changes the state by hand, as tests do.
     #[cfg(any(test, feature = "testbed"))]
     pub fn change(&self, change: impl FnOnce(&mut ServiceState)) {
         change(&mut self.state.write());
+        self.changed.lock().take();
         self.progress.send_modify(|progress| {
             progress.generation += 1;
             progress.services_listed = true;
@@ -96,6 +132,8 @@ trait Watched: Send {
     fn apply(state: &mut ServiceState, info: Self::Info) -> bool;
     fn delete(state: &mut ServiceState, key: &Key) -> bool;
     fn keys(state: &ServiceState) -> Vec<Key>;
+    /// The Service that an object belongs to.
+    fn service(state: &ServiceState, key: &Key) -> Option<Key>;
     fn listed(progress: &mut Progress);
 }
 
@@ -126,6 +164,9 @@ impl Watched for Services {
     fn keys(state: &ServiceState) -> Vec<Key> {
         state.service_keys()
     }
+    fn service(_: &ServiceState, key: &Key) -> Option<Key> {
+        Some(key.clone())
+    }
     fn listed(progress: &mut Progress) {
         progress.services_listed = true;
     }
@@ -155,6 +196,9 @@ impl Watched for Slices {
     fn keys(state: &ServiceState) -> Vec<Key> {
         state.slice_keys()
     }
+    fn service(state: &ServiceState, key: &Key) -> Option<Key> {
+        state.service_of_slice(key).cloned()
+    }
     fn listed(progress: &mut Progress) {
         progress.slices_listed = true;
     }
@@ -177,18 +221,16 @@ async fn watch_resource<F: Watched>(
                 listing.extend(F::info(&object));
                 continue;
             }
-            Ok(Event::InitDone) => (
-                replace::<F>(&mut cache.state.write(), std::mem::take(&mut listing)),
-                true,
-            ),
-            Ok(Event::Apply(object)) => (apply::<F>(&mut cache.state.write(), &object), false),
-            Ok(Event::Delete(object)) => {
-                let mut state = cache.state.write();
-                (
-                    F::key(&object).is_some_and(|key| F::delete(&mut state, &key)),
-                    false,
-                )
+            Ok(Event::InitDone) => {
+                let changed = replace::<F>(&mut cache.state.write(), std::mem::take(&mut listing));
+                cache.changed.lock().take();
+                (changed, true)
             }
+            Ok(Event::Apply(object)) => {
+                let apply = |state: &mut _, _: &_| apply::<F>(state, &object);
+                (cache.update::<F>(&object, apply), false)
+            }
+            Ok(Event::Delete(object)) => (cache.update::<F>(&object, F::delete), false),
             Err(error) => {
                 tracing::warn!(%error, "failed to watch Services or EndpointSlices; retrying");
                 continue;
@@ -225,4 +267,38 @@ fn replace<F: Watched>(state: &mut ServiceState, listing: Vec<F::Info>) -> bool 
         changed |= F::apply(state, info);
     }
     changed
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_services_that_changed_are_noted() {
+        let cache = ServiceCache::empty();
+        let slice = |service: &str| -> EndpointSlice {
+            let labels = json!({"kubernetes.io/service-name": service});
+            let slice = json!({"metadata": {"namespace": "ns", "name": "a", "labels": labels}, "addressType": "IPv4"});
+            serde_json::from_value(slice).expect("a slice")
+        };
+        for (event, expect) in [
+            (Event::InitDone, None),
+            (Event::Apply(slice("web")), Some("web")),
+            (Event::Apply(slice("web")), Some("")),
+            (Event::Apply(slice("api")), Some("api web")),
+            (Event::Delete(slice("api")), Some("api")),
+            (Event::InitDone, None),
+        ] {
+            watch_resource(&cache, futures::stream::iter([Ok(event)]), Slices).await;
+            let names = |keys: BTreeSet<Key>| {
+                keys.into_iter()
+                    .map(|key| key.1)
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            };
+            assert_eq!(cache.take_changed().map(names).as_deref(), expect);
+        }
+    }
 }

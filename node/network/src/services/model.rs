@@ -18,10 +18,29 @@ pub type Service = Object<ServiceSpec, ServiceStatus>;
 #[serde(rename_all = "camelCase")]
 pub struct ServiceStatus {
     load_balancer: Option<LoadBalancerStatus>,
+    conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    status: String,
+    reason: String,
+}
+
+impl ServiceStatus {
+    fn has_pool_address(&self) -> bool {
+        self.conditions.iter().flatten().any(|c| {
+            c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == "PoolAddress"
+        })
+    }
 }
 
 /// Ties an EndpointSlice to its Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+/// The proxy ignores an EndpointSlice with this label.
+const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 /// A Service with this label is another proxy's business (KEP-2447).
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// `sessionAffinityConfig.clientIP.timeoutSeconds` when it is not set.
@@ -99,6 +118,12 @@ pub struct ServiceInfo {
     pub health_check_node_port: u16,
     /// Whether rules are this proxy's business.
     pub proxied: bool,
+    /// Whether it selects pods.
+    #[serde(default)]
+    pub has_selector: bool,
+    /// Whether `load_balancer_ips` are from the cluster's pool, and so are announced by a node.
+    #[serde(default)]
+    pub pool_address: bool,
 }
 
 /// One endpoint of a slice.
@@ -130,6 +155,9 @@ pub struct SliceInfo {
     pub service: Key,
     pub ports: Vec<SlicePort>,
     pub endpoints: Vec<Endpoint>,
+    /// Whether it is for DNS alone.
+    #[serde(default)]
+    pub headless: bool,
 }
 
 fn addresses<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<IpAddr> {
@@ -209,6 +237,8 @@ impl ServiceInfo {
             external_local,
             publish_not_ready: spec.publish_not_ready_addresses.unwrap_or(false),
             health_check_node_port: health_check.map_or(0, port_number),
+            pool_address: service.status.iter().any(ServiceStatus::has_pool_address),
+            has_selector: spec.selector.as_ref().is_some_and(|s| !s.is_empty()),
             proxied: !labels.is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)),
         })
     }
@@ -234,12 +264,8 @@ impl SliceInfo {
             return None;
         }
         let namespace = slice.metadata.namespace.clone()?;
-        let service = slice
-            .metadata
-            .labels
-            .as_ref()?
-            .get(SERVICE_NAME_LABEL)?
-            .clone();
+        let labels = slice.metadata.labels.as_ref()?;
+        let service = labels.get(SERVICE_NAME_LABEL)?.clone();
         let ports = slice.ports.iter().flatten().filter_map(|port| {
             Some(SlicePort {
                 name: port.name.clone().unwrap_or_default(),
@@ -251,6 +277,7 @@ impl SliceInfo {
             key: (namespace.clone(), slice.metadata.name.clone()?),
             service: (namespace, service),
             ports: ports.collect(),
+            headless: labels.contains_key(HEADLESS_LABEL),
             endpoints: slice
                 .endpoints
                 .iter()

@@ -122,6 +122,10 @@ impl ServiceState {
             .filter_map(move |name| self.slices.get(&(namespace.clone(), name.clone())))
     }
 
+    pub(super) fn service_of_slice(&self, slice: &Key) -> Option<&Key> {
+        Some(&self.slices.get(slice)?.service)
+    }
+
     pub(crate) fn service_of_cluster_ip(&self, address: IpAddr) -> Option<&Arc<ServiceInfo>> {
         self.services.get(self.by_cluster_ip.get(&address)?)
     }

@@ -8,6 +8,7 @@ use crate::services::SliceInfo;
 const TOPOLOGY: NodeTopology<'_> = NodeTopology {
     node: "a",
     zone: "north",
+    family: IpFamily::V4,
 };
 
 /// A state with one Service `ns/web` and one slice whose endpoints are (address, node, ready, serving, terminating).
@@ -42,7 +43,7 @@ fn check(
     let state = state(service, given);
     let service = state.service("ns", "web").expect("there");
     let found = endpoints(&state, service, &service.ports[0], TOPOLOGY);
-    let texts = |addresses: &[SocketAddrV4]| {
+    let texts = |addresses: &[SocketAddr]| {
         addresses
             .iter()
             .map(|a| a.ip().to_string())
@@ -132,7 +133,14 @@ fn hinted(given: &[Hinted<'_>], cluster: &[u8], local: &[u8]) {
     state.apply_slice(SliceInfo::from_api(&slice).expect("complete"));
     let service = state.service("ns", "web").expect("there");
     let found = super::endpoints(&state, service, &service.ports[0], TOPOLOGY);
-    let last = |all: &[SocketAddrV4]| all.iter().map(|a| a.ip().octets()[3]).collect::<Vec<_>>();
+    let last = |all: &[SocketAddr]| {
+        all.iter()
+            .map(|a| match a.ip() {
+                std::net::IpAddr::V4(ip) => ip.octets()[3],
+                std::net::IpAddr::V6(ip) => ip.octets()[15],
+            })
+            .collect::<Vec<_>>()
+    };
     let shown = (last(&found.cluster), last(&found.local));
     assert_eq!(shown, (cluster.to_vec(), local.to_vec()), "{given:?}");
 }
@@ -178,4 +186,16 @@ fn traffic_stays_near_where_every_endpoint_says_whom_it_is_for() {
         &[1],
     );
     hinted(&[(1, "a", false, &[], south)], &[1], &[1]);
+}
+
+#[test]
+fn slices_labelled_as_headless_are_ignored() {
+    let web = json!({"clusterIP": "10.43.0.5", "ports": [{"port": 80}]});
+    let mut state = state(web, &[("10.42.0.1", "a", true, true, false)]);
+    let service = state.service("ns", "web").expect("there").clone();
+    let mut slice = SliceInfo::clone(state.slices(&service.key()).next().expect("a slice"));
+    slice.headless = true;
+    state.apply_slice(slice);
+    let found = endpoints(&state, &service, &service.ports[0], TOPOLOGY);
+    assert_eq!(found, PortEndpoints::default());
 }

@@ -1,6 +1,6 @@
 //! How chains are called: as kube-proxy calls them, by a hash, since the kernel takes 28 characters and no more.
 
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use sha2::{Digest, Sha256};
 
@@ -35,7 +35,7 @@ impl Names {
         )
     }
 
-    pub(super) fn endpoint(&self, address: SocketAddrV4) -> String {
+    pub(super) fn endpoint(&self, address: SocketAddr) -> String {
         format!(
             "KUBE-SEP-{}",
             hash(&format!("{}{}{address}", self.readable, self.protocol))

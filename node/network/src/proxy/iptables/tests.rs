@@ -9,11 +9,8 @@ use crate::services::{Protocol, ServiceInfo, ServiceState, SliceInfo};
 
 fn config() -> ProxyConfig {
     ProxyConfig {
-        mode: ProxyMode::Iptables,
-        node_name: "a".into(),
-        cluster_cidr: "10.42.0.0/16".parse().expect("network"),
-        service_cidr: "10.43.0.0/16".parse().expect("network"),
-        cluster_dns: "10.43.0.10".parse().expect("address"),
+        node_ip: None,
+        ..ProxyConfig::example(ProxyMode::Iptables, IpFamily::V4)
     }
 }
 
@@ -26,7 +23,10 @@ fn check(
 ) {
     let mut state = ServiceState::default();
     let rules = |state: &ServiceState, host_ports: &[HostPort]| {
-        rules_of(&Plan::new(state, &config(), "", host_ports), &config())
+        rules_of(
+            &Plan::new(state, None, &config(), "", host_ports),
+            &config(),
+        )
     };
     let empty = rules(&state, &[]);
     let service = json!({"metadata": {"namespace": "ns1", "name": "svc1"}, "spec": spec,

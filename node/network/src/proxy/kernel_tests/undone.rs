@@ -7,7 +7,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::*;
 use crate::checkpoint::Checkpoint;
 use crate::proxy::{ProxyInputs, Saved};
-use crate::routes::Nodes;
+use crate::routes::{Nodes, Outputs, RoutesConfig};
 use crate::services::ServiceCache;
 
 /// The promise is 10 s; a busy test machine gets more.
@@ -86,6 +86,17 @@ fn start(testbed: &Testbed) -> Agent {
     let (stopped, mut progress) = (stop.clone(), cache.progress());
     let run = move || {
         let all = async {
+            let routes = RoutesConfig {
+                node_name: "a".into(),
+                agent_dir: config.agent_dir.clone(),
+                cluster_cidrs: config.cluster_cidrs.clone(),
+                ..RoutesConfig::default()
+            };
+            let outputs = Outputs {
+                check: checks[1].clone(),
+                peers: checks[2].clone(),
+                published: watch::Sender::new(None),
+            };
             let (list, listed) = watch::channel(None);
             let list = async {
                 let _ = progress.wait_for(|progress| progress.synced()).await;
@@ -93,9 +104,9 @@ fn start(testbed: &Testbed) -> Agent {
                 Ok(())
             };
             tokio::try_join!(
-                pod_network::run(&config, &checks[0]),
-                crate::routes::run(listed, &checkpoint, "a", &checks[1], &checks[2]),
-                crate::proxy::run(super::config(mode), inputs),
+                pod_network::run(&config, &|_| None, &checks[0]),
+                crate::routes::run(&routes, listed, &checkpoint, &outputs),
+                crate::proxy::run(vec![super::config(mode)], inputs),
                 list,
             )
         };

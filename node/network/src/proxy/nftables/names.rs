@@ -1,5 +1,7 @@
 //! How chains and sets are called.
 
+use std::net::IpAddr;
+
 use sha2::{Digest, Sha256};
 
 use crate::services::{ServiceInfo, ServicePort};
@@ -40,6 +42,11 @@ impl Names {
             self.hash, self.readable
         ))
     }
+}
+
+/// An address as part of a name, which may have no colon.
+pub(super) fn identifier(ip: IpAddr) -> String {
+    ip.to_string().replace(':', ".")
 }
 
 fn cut(mut name: String) -> String {

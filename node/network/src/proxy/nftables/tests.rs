@@ -6,16 +6,11 @@ use serde_json::json;
 use super::*;
 use crate::kernel::ruleset::difference;
 use crate::proxy::ProxyMode;
+use crate::proxy::plan::Plan;
 use crate::services::{ServiceState, SliceInfo};
 
 pub(crate) fn config() -> ProxyConfig {
-    ProxyConfig {
-        mode: ProxyMode::Nftables,
-        node_name: "a".into(),
-        cluster_cidr: "10.42.0.0/16".parse().expect("network"),
-        service_cidr: "10.43.0.0/16".parse().expect("network"),
-        cluster_dns: "10.43.0.10".parse().expect("address"),
-    }
+    ProxyConfig::example(ProxyMode::Nftables, IpFamily::V4)
 }
 
 fn state(spec: serde_json::Value, endpoints: &[(&str, &str)]) -> ServiceState {
@@ -46,7 +41,11 @@ fn check(
     expect: Expect,
 ) {
     let rules = |state: &ServiceState, host_ports: &[HostPort]| {
-        rules_of(&Plan::new(state, &config(), "", host_ports), &config())
+        Table::new(
+            &Plan::new(state, None, &config(), "", host_ports),
+            &config(),
+        )
+        .1
     };
     let empty = rules(&ServiceState::default(), &[]);
     let desired = rules(&state(spec, endpoints), host_ports);
@@ -106,19 +105,20 @@ fn load_balancer_with_local_policy_and_source_ranges() {
         &[],
         expect![[r#"
             add chain T ext-4720f9d358-ns/web/tcp/80-87dd9c072c
-            add chain T lb-4720f9d358-ns/web/tcp/80-ef8ffc3bbe
+            add chain T lb-4720f9d358-ns/web/tcp/80-104483d7d5
             add chain T local-4720f9d358-ns/web/tcp/80-8f86d44355
             add chain T svc-4720f9d358-ns/web/tcp/80-44e7248a44
             add rule T ext-4720f9d358-ns/web/tcp/80-87dd9c072c ip saddr 10.42.0.0/16 goto svc-4720f9d358-ns/web/tcp/80-44e7248a44
             add rule T ext-4720f9d358-ns/web/tcp/80-87dd9c072c fib saddr type local jump mark-masquerade
             add rule T ext-4720f9d358-ns/web/tcp/80-87dd9c072c fib saddr type local goto svc-4720f9d358-ns/web/tcp/80-44e7248a44
             add rule T ext-4720f9d358-ns/web/tcp/80-87dd9c072c goto local-4720f9d358-ns/web/tcp/80-8f86d44355
-            add rule T lb-4720f9d358-ns/web/tcp/80-ef8ffc3bbe ip saddr 192.0.2.0/24 goto ext-4720f9d358-ns/web/tcp/80-87dd9c072c
-            add rule T lb-4720f9d358-ns/web/tcp/80-ef8ffc3bbe drop
+            add rule T lb-4720f9d358-ns/web/tcp/80-104483d7d5 ip saddr 192.0.2.0/24 goto ext-4720f9d358-ns/web/tcp/80-87dd9c072c
+            add rule T lb-4720f9d358-ns/web/tcp/80-104483d7d5 ip saddr 192.0.2.80/32 goto ext-4720f9d358-ns/web/tcp/80-87dd9c072c
+            add rule T lb-4720f9d358-ns/web/tcp/80-104483d7d5 drop
             add rule T local-4720f9d358-ns/web/tcp/80-8f86d44355 meta l4proto tcp dnat to numgen random mod 1 map { 0 : 10.42.0.2 . 8080 }
             add rule T svc-4720f9d358-ns/web/tcp/80-44e7248a44 meta l4proto tcp dnat to numgen random mod 2 map { 0 : 10.42.0.2 . 8080, 1 : 10.42.1.2 . 8080 }
             add element T hairpins { 10.42.0.2 . 10.42.0.2 }
-            add element T service-ips { 10.43.0.5 . tcp . 80 : goto svc-4720f9d358-ns/web/tcp/80-44e7248a44, 192.0.2.80 . tcp . 80 : goto lb-4720f9d358-ns/web/tcp/80-ef8ffc3bbe }
+            add element T service-ips { 10.43.0.5 . tcp . 80 : goto svc-4720f9d358-ns/web/tcp/80-44e7248a44, 192.0.2.80 . tcp . 80 : goto lb-4720f9d358-ns/web/tcp/80-104483d7d5 }
             add element T service-node-ports { tcp . 30080 : goto ext-4720f9d358-ns/web/tcp/80-87dd9c072c }
         "#]],
     );
@@ -199,4 +199,20 @@ fn long_names_stay_apart() {
         one.len() <= names::MAX_NAME_BYTES && one != two,
         "{one} {two}"
     );
+}
+
+#[test]
+fn the_cluster_dns_is_an_ordinary_service_with_a_selector_or_when_turned_off() {
+    let has_rules = |selector: serde_json::Value, cluster_dns: bool| {
+        let spec =
+            json!({"clusterIP": "10.43.0.10", "selector": selector, "ports": [{"port": 53}]});
+        let mut config = config();
+        config.cluster_dns.take_if(|_| !cluster_dns);
+        !Plan::new(&state(spec, &[]), None, &config, "", &[])
+            .services
+            .is_empty()
+    };
+    assert!(!has_rules(json!({}), true));
+    assert!(has_rules(json!({"k8s-app": "kube-dns"}), true));
+    assert!(has_rules(json!({}), false));
 }

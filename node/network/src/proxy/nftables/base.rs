@@ -1,0 +1,136 @@
+//! The sets, hooks and chains of the proxy's table that do not depend on any Service.
+
+use super::rules;
+use crate::family::IpFamily;
+use crate::kernel::ruleset::Ruleset;
+use crate::proxy::ProxyConfig;
+
+/// The bit of the packet mark that asks for masquerading; the one that kube-proxy uses too.
+const MASQUERADE_MARK: &str = "0x4000";
+
+/// The table of an empty cluster.
+pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
+    let mut set = sets(config.family());
+    translation(&mut set, config);
+    masquerading(&mut set, config);
+    if config.services {
+        rejection(&mut set, config);
+    }
+    set
+}
+
+/// The sets that all Services share, empty.
+pub(super) fn sets(family: IpFamily) -> Ruleset {
+    let (mut set, ip, port) = (
+        Ruleset::default(),
+        family.nft_type(),
+        "inet_proto . inet_service",
+    );
+    set.set(
+        "map",
+        "service-ips",
+        &format!("type {ip} . {port} : verdict;"),
+    );
+    set.set(
+        "map",
+        "service-node-ports",
+        &format!("type {port} : verdict;"),
+    );
+    set.set("map", "host-ports", &format!("type {port} : verdict;"));
+    set.set("set", "no-endpoint-ips", &format!("type {ip} . {port};"));
+    set.set("set", "no-endpoint-node-ports", &format!("type {port};"));
+    set.set("set", "hairpins", &format!("type {ip} . {ip};"));
+    set.set("set", "pool-addresses", &format!("type {ip};"));
+    set
+}
+
+/// Where packets to Services get their endpoints.
+fn translation(set: &mut Ruleset, config: &ProxyConfig) {
+    let (ip, pods) = (config.family().nft(), config.cluster_cidr);
+    let services = [
+        // From outside to a cluster IP: the response must come back through this node.
+        config
+            .service_cidr
+            .map(|cidr| format!("{ip} saddr != {pods} {ip} daddr {cidr} jump mark-masquerade")),
+        Some(format!(
+            "{ip} daddr . meta l4proto . th dport vmap @service-ips"
+        )),
+        // The cluster DNS has an address of this node, and ports of its own.
+        config
+            .cluster_dns
+            .map(|dns| format!("{ip} daddr {dns} return")),
+        Some(format!("{ip} daddr @pool-addresses return")),
+        // The kernel does not route from ::1 to a pod.
+        (config.family() == IpFamily::V6).then(|| "ip6 daddr ::1 return".to_owned()),
+        Some("fib daddr type local meta l4proto . th dport vmap @service-node-ports".to_owned()),
+        Some("fib daddr type local meta l4proto . th dport vmap @host-ports".to_owned()),
+    ];
+    set.fixed_chain("services", services.into_iter().flatten().collect());
+    for (hook, priority) in [("prerouting", "dstnat"), ("output", "-100")] {
+        let specification = format!("type nat hook {hook} priority {priority}; policy accept;");
+        set.hook(
+            &format!("nat-{hook}"),
+            &specification,
+            rules(["jump services".to_owned()]),
+        );
+    }
+}
+
+/// Where some packets get another source.
+fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
+    let (ip, mark) = (config.family().nft(), MASQUERADE_MARK);
+    set.fixed_chain(
+        "mark-masquerade",
+        rules([format!("meta mark set meta mark or {mark}")]),
+    );
+    let masqueraded = [
+        // Without Services the mark is that of another proxy.
+        config
+            .services
+            .then(|| format!("meta mark & {mark} == {mark} meta mark set meta mark xor {mark}")),
+        Some(format!("ct status dnat {ip} saddr . {ip} daddr @hairpins")),
+        // A client on the host's loopback network: its address means nothing elsewhere.
+        (config.family() == IpFamily::V4)
+            .then(|| "ct status dnat oifname != \"lo\" ip saddr 127.0.0.0/8".to_owned()),
+    ];
+    let masqueraded = masqueraded.into_iter().flatten();
+    set.hook(
+        "nat-postrouting",
+        "type nat hook postrouting priority srcnat - 5; policy accept;",
+        masqueraded
+            .map(|packets| format!("{packets} masquerade fully-random"))
+            .collect(),
+    );
+}
+
+/// Where packets to Services without endpoints end.
+fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
+    let ip = config.family().nft();
+    // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.
+    let refuse = ["meta l4proto tcp reject with tcp reset", "reject"];
+    set.fixed_chain("refuse", rules(refuse.map(str::to_owned)));
+    let refused = [
+        Some(format!(
+            "{ip} daddr . meta l4proto . th dport @no-endpoint-ips goto refuse"
+        )),
+        Some(
+            "fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse"
+                .to_owned(),
+        ),
+        Some(format!(
+            "{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }} goto refuse"
+        )),
+        config
+            .cluster_dns
+            .map(|dns| format!("{ip} daddr {dns} return")),
+        config
+            .service_cidr
+            .map(|cidr| format!("{ip} daddr {cidr} goto refuse")),
+    ];
+    set.fixed_chain("no-endpoints", refused.into_iter().flatten().collect());
+    for hook in ["input", "forward", "output"] {
+        let specification = format!("type filter hook {hook} priority filter; policy accept;");
+        let jump = rules(["ct state new jump no-endpoints".to_owned()]);
+        set.hook(&format!("filter-{hook}"), &specification, jump);
+    }
+}
