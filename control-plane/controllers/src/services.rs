@@ -7,6 +7,7 @@ mod allocation;
 mod endpoints;
 mod mirroring;
 mod slices;
+mod topology;
 mod trigger_time;
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Client, Informer, ObjectKey, is_not_found};
+use api_client::{Client, EventRecorder, EventType, Informer, ObjectKey, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::{
@@ -15,6 +15,7 @@ use k8s_openapi::api::discovery::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::allocation::{Actions, Desired, allocate};
+use super::topology;
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
     HEADLESS, addresses, belongs, hostname, is_headless, ports, publishes_not_ready, route,
@@ -30,12 +31,13 @@ use crate::support::{
 pub(super) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const CONTROLLER: &str = "endpointslice-controller.k8s.io";
-const ZONE: &str = "topology.kubernetes.io/zone";
+pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
 /// Index: namespace and service of the slices that this controller manages.
 const BY_SERVICE: &str = "managed slices by service";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     route(context, queue);
+    topology::route_nodes(context, queue);
     let expectations = Arc::new(Expectations::default());
     // Slices are never adopted.
     route_dependents::<Service, EndpointSlice>(context, queue, expectations.clone(), |_| {
@@ -55,6 +57,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     Arc::new(EndpointSlices {
         client: context.client.clone(),
+        recorder: context.recorder.clone(),
         services: context.informer(),
         pods: context.informer(),
         nodes: context.informer(),
@@ -66,6 +69,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 
 struct EndpointSlices {
     client: Client,
+    recorder: EventRecorder,
     services: Informer<Service>,
     pods: Informer<Pod>,
     nodes: Informer<Node>,
@@ -101,6 +105,9 @@ impl Controller for EndpointSlices {
             }
             desired.extend(endpoints_of(&service, pod, node.as_deref()));
         }
+        if topology::is_auto(&service) {
+            self.add_hints(&service, &mut desired);
+        }
         let template = template(&service);
         let existing: Vec<EndpointSlice> = existing.iter().map(|slice| (**slice).clone()).collect();
         let mut actions = allocate(&template, &address_types(&service), desired, existing);
@@ -119,6 +126,25 @@ impl Controller for EndpointSlices {
 }
 
 impl EndpointSlices {
+    fn add_hints(&self, service: &Arc<Service>, desired: &mut [Desired]) {
+        let nodes = self.nodes.list();
+        for address_type in address_types(service) {
+            let family = desired
+                .iter_mut()
+                .filter(|d| d.address_type == address_type);
+            if let Err(why) = topology::add_hints(&nodes, family.map(|d| &mut d.endpoint).collect())
+            {
+                let message = format!("{why}, addressType: {address_type}");
+                self.recorder.record(
+                    service,
+                    EventType::Warning,
+                    "TopologyAwareHintsDisabled",
+                    message,
+                );
+            }
+        }
+    }
+
     async fn carry_out(&self, key: &ObjectKey, actions: Actions) -> Outcome {
         for slice in &actions.create {
             self.expectations.expect_creations(key, 1);
@@ -235,7 +261,7 @@ fn endpoint(service: &Service, pod: &Pod, node: Option<&Node>, addresses: Vec<St
             serving: Some(serving),
             terminating: Some(terminating),
         }),
-        hints: ready
+        hints: (ready && !topology::is_auto(service))
             .then(|| hints(service, zone.as_deref(), node_name.as_deref()))
             .flatten(),
         hostname: hostname(pod, service),

@@ -1,0 +1,186 @@
+//! Topology Aware Routing (`service.kubernetes.io/topology-mode: Auto`): each zone gets endpoints in proportion to its CPUs.
+//!
+//! Upstream: `staging/src/k8s.io/endpointslice/topologycache`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_client::{Change, ObjectKey};
+use api_machinery::Quantity;
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForZone};
+
+use super::slices::ZONE;
+use crate::context::{Context, Queue};
+use crate::support::{Meta, is_ready_node};
+
+const MODE: &str = "service.kubernetes.io/topology-mode";
+/// The former name, which wins where both are set.
+const DEPRECATED_MODE: &str = "service.kubernetes.io/topology-aware-hints";
+/// Nodes with these labels do not count.
+const CONTROL_PLANE: [&str; 2] = [
+    "node-role.kubernetes.io/control-plane",
+    "node-role.kubernetes.io/master",
+];
+/// An endpoint may get so many percent of its fair share of the traffic.
+const MAX_LOAD_PERCENT: i128 = 120;
+
+/// Why a Service gets no hints, in upstream's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum NoHints {
+    #[error(
+        "Insufficient Node information: allocatable CPU or zone not specified on one or more nodes"
+    )]
+    NodeInformation,
+    #[error("Nodes only ready in one zone")]
+    OneZone,
+    #[error("Insufficient number of endpoints ({0} endpoints, {1} zones)")]
+    TooFewEndpoints(i128, usize),
+    #[error(
+        "Unable to allocate minimum required endpoints to each zone without exceeding overload threshold ({0} endpoints, {1} zones)"
+    )]
+    Overload(i128, usize),
+    #[error("One or more endpoints do not have a zone specified")]
+    EndpointWithoutZone,
+}
+
+pub(super) fn is_auto(service: &Service) -> bool {
+    let annotations = service.metadata.annotations.as_ref();
+    let mode = annotations.and_then(|all| all.get(DEPRECATED_MODE).or(all.get(MODE)));
+    mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
+}
+
+/// Queues the Services with hints when the CPUs of a zone change.
+pub(super) fn route_nodes(context: &Context, queue: &Queue) {
+    let (services, queue) = (context.informer::<Service>(), queue.clone());
+    context.informer::<Node>().on_change(move |change| {
+        if let Change::Applied {
+            old: Some(old),
+            new,
+        } = change
+            && capacity(old) == capacity(new)
+        {
+            return;
+        }
+        for service in services.list().iter().filter(|service| is_auto(service)) {
+            queue.add(ObjectKey::of(service.as_ref()));
+        }
+    });
+}
+
+/// The zone and the millicores of a node that counts.
+fn capacity(node: &Node) -> Option<(&str, i128)> {
+    let labels = node.labels();
+    if !is_ready_node(node)
+        || CONTROL_PLANE
+            .iter()
+            .any(|label| labels.contains_key(*label))
+    {
+        return None;
+    }
+    let cpu = node
+        .status
+        .as_ref()
+        .and_then(|status| status.allocatable.as_ref()?.get("cpu"));
+    let cpu = cpu.map_or(0, |cpu| {
+        Quantity::parse(&cpu.0).map_or(0, Quantity::milli_value)
+    });
+    Some((labels.get(ZONE).map_or("", String::as_str), cpu.into()))
+}
+
+/// Gives hints to the ready endpoints of one address family, or to none.
+pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> Result<(), NoHints> {
+    let mut cpus = BTreeMap::new();
+    for (zone, cpu) in nodes.iter().filter_map(|node| capacity(node)) {
+        if zone.is_empty() || cpu <= 0 {
+            return Err(NoHints::NodeInformation);
+        }
+        *cpus.entry(zone).or_default() += cpu;
+    }
+    let is_ready = |e: &&mut Endpoint| e.conditions.as_ref().is_some_and(|c| c.ready == Some(true));
+    let mut ready: Vec<_> = endpoints.into_iter().filter(is_ready).collect();
+    ready.sort_by(|a, b| a.addresses.cmp(&b.addresses));
+    let homes: Option<Vec<String>> = ready.iter().map(|e| e.zone.clone()).collect();
+    let zones = distribute(&cpus, &homes.ok_or(NoHints::EndpointWithoutZone)?)?;
+    for (endpoint, name) in ready.into_iter().zip(zones) {
+        endpoint.hints = Some(EndpointHints {
+            for_zones: Some(vec![ForZone { name }]),
+            for_nodes: None,
+        });
+    }
+    Ok(())
+}
+
+/// The zone that each endpoint serves, given the one that it is in. As few as possible serve another.
+fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<String>, NoHints> {
+    let (total, count) = (cpus.values().sum::<i128>(), homes.len() as i128);
+    match cpus.len() {
+        0 => return Err(NoHints::NodeInformation),
+        1 => return Err(NoHints::OneZone),
+        zones if zones > homes.len() => return Err(NoHints::TooFewEndpoints(count, zones)),
+        _ => {}
+    }
+    let minimum = |cpu: i128| (cpu * count * 100 - 1) / (total * MAX_LOAD_PERCENT) + 1;
+    let mut places: BTreeMap<&str, i128> = cpus
+        .iter()
+        .map(|(zone, cpu)| (*zone, minimum(*cpu)))
+        .collect();
+    let spare = count - places.values().sum::<i128>();
+    if spare < 0 {
+        return Err(NoHints::Overload(count, cpus.len()));
+    }
+    let living = |zone: &str| homes.iter().filter(|home| *home == zone).count() as i128;
+    let living: BTreeMap<&str, i128> = cpus.keys().map(|zone| (*zone, living(zone))).collect();
+    for _ in 0..spare {
+        // To the zone that is furthest below its share; among equals to one whose own endpoint can stay.
+        let need = |(zone, places): &(&&str, &mut i128)| {
+            (
+                cpus[**zone] * count - **places * total,
+                living[**zone] > **places,
+            )
+        };
+        if let Some((_, places)) = places.iter_mut().max_by_key(need) {
+            *places += 1;
+        }
+    }
+    let stays = |home: &String| {
+        let left = places.get_mut(home.as_str()).filter(|left| **left > 0)?;
+        *left -= 1;
+        Some(home.clone())
+    };
+    let staying: Vec<Option<String>> = homes.iter().map(stays).collect();
+    let mut free = places
+        .iter()
+        .flat_map(|(zone, left)| (0..*left).map(|_| (*zone).to_owned()));
+    Ok(staying
+        .into_iter()
+        .filter_map(|zone| zone.or_else(|| free.next()))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zones_get_endpoints_by_their_cpus() {
+        let check = |cpus: &[i128], homes: &str, expect: Result<&str, NoHints>| {
+            let cpus = ["a", "b", "c"]
+                .into_iter()
+                .zip(cpus.iter().copied())
+                .collect();
+            let zones: Vec<String> = homes.chars().map(String::from).collect();
+            let served = distribute(&cpus, &zones).map(|zones| zones.concat());
+            assert_eq!(served, expect.map(str::to_owned), "{cpus:?} {homes}");
+        };
+        check(&[1, 1, 1], "abc", Ok("abc"));
+        check(&[1, 1, 1], "aaa", Ok("abc"));
+        check(&[1, 1], "aaaabbb", Ok("aaaabbb"));
+        check(&[1, 1], "aaabbbb", Ok("aaabbbb"));
+        check(&[3, 1], "aabb", Ok("aaba"));
+        check(&[1, 1], "ac", Ok("ab"));
+        check(&[1, 1, 1], "abca", Err(NoHints::Overload(4, 3)));
+        check(&[1, 1, 1], "ab", Err(NoHints::TooFewEndpoints(2, 3)));
+        check(&[1], "aa", Err(NoHints::OneZone));
+    }
+}
