@@ -25,6 +25,10 @@ pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
 
 async fn run(shared: Arc<Shared>) -> TaskResult {
     let (network, config) = (&shared.network, &shared.network.config);
+    // No error: the file may come with the machine's network, and is read again when it does.
+    if let Some(path) = config.resolv_conf.as_ref().filter(|path| !path.exists()) {
+        tracing::warn!(path = %path.display(), "--resolv-conf does not exist; names outside of the cluster fail until it does");
+    }
     let config = DnsConfig {
         addresses: config.cluster_dns.clone(),
         resolv_conf: config.resolv_conf.clone(),

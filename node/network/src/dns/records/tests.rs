@@ -158,10 +158,10 @@ fn headless_services() {
         "_http._tcp.db.ns.svc.cluster.local.",
         RecordType::SRV,
         expect![[r#"
-            _http._tcp.db.ns.svc.cluster.local. SRV 0 50 8080 db-0.db.ns.svc.cluster.local.
             _http._tcp.db.ns.svc.cluster.local. SRV 0 50 8080 10-42-0-8.db.ns.svc.cluster.local.
-            + db-0.db.ns.svc.cluster.local. A 10.42.0.7
+            _http._tcp.db.ns.svc.cluster.local. SRV 0 50 8080 db-0.db.ns.svc.cluster.local.
             + 10-42-0-8.db.ns.svc.cluster.local. A 10.42.0.8
+            + db-0.db.ns.svc.cluster.local. A 10.42.0.7
         "#]],
     );
     check(
