@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use node_network::LocalNode;
+use node_network::{LocalNode, PolicyGate};
 use tokio::sync::watch;
 
 use crate::admission::Admitter;
@@ -54,6 +54,8 @@ pub(crate) struct Shared {
     pub(crate) user_ids: UserIds,
     pub(crate) pull_records: PullRecords,
     pub(crate) host_ports: Arc<HostPorts>,
+    /// Where pods wait for the rules of NetworkPolicies.
+    pub(crate) policy_gate: Arc<PolicyGate>,
     /// Where masters may be connected with pods.
     pub(crate) tunnel_targets: TunnelTargets,
     /// What ends pods while no master can be reached; none unless self-fencing is configured.

@@ -156,10 +156,12 @@ impl Worker {
             );
             self.observed.backoff.insert(name.into(), next);
         }
-        match self
-            .try_start(pod, &container, sources, restart_count)
-            .await
-        {
+        let started = async {
+            self.wait_for_network_policies(pod).await?;
+            self.try_start(pod, &container, sources, restart_count)
+                .await
+        };
+        match started.await {
             Ok(()) => {
                 self.observed.waiting.remove(name);
                 self.not_before.remove(name);
@@ -175,6 +177,16 @@ impl Worker {
                 true
             }
         }
+    }
+
+    /// No container runs before the rules of its pod's NetworkPolicies are in the kernel.
+    async fn wait_for_network_policies(&self, pod: &Pod) -> Result<(), StartError> {
+        let enforced = self.shared.policy_gate.wait(spec::uid(pod)).await;
+        enforced.map_err(|error| StartError {
+            // The wait is the delay.
+            retry_at: Timestamp::now(),
+            ..StartError::new("NetworkPolicyNotReady", error.to_string())
+        })
     }
 
     async fn try_start(

@@ -244,6 +244,7 @@ impl Worker {
         let uid = spec::uid(pod);
         self.shared.host_ports.remove(uid);
         self.shared.tunnel_targets.remove(uid);
+        self.shared.policy_gate.remove(uid);
         self.shared.allocations.remove(uid);
         self.shared.sources.unregister(uid);
         self.mounted = None;

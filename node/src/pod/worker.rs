@@ -107,7 +107,11 @@ impl Worker {
         let pod = desired.borrow().pod.clone();
         let last_status = pod.status.clone().unwrap_or_default();
         Worker {
-            observer: Observer::new(shared.cri.clone(), spec::uid(&pod)),
+            observer: Observer::new(
+                shared.cri.clone(),
+                spec::uid(&pod),
+                shared.config.node_ip.is_ipv6(),
+            ),
             probes: Probes::new(
                 shared.cri.clone(),
                 shared.recorder.clone(),
@@ -258,8 +262,14 @@ impl Worker {
             return Next::Wait(Some(now + FIRST_RETRY));
         }
         let sandbox = self.observed.ready_sandbox().cloned();
-        self.shared.host_ports.set(pod, sandbox.as_ref());
+        // Another provider's chain of CNI plugins maps them itself.
+        if self.shared.config.backend != node_network::Backend::None {
+            self.shared.host_ports.set(pod, sandbox.as_ref());
+        }
         self.shared.tunnel_targets.set(pod, sandbox.as_ref());
+        if let Some(sandbox) = sandbox.as_ref().filter(|sandbox| !sandbox.host_network) {
+            self.shared.policy_gate.set(pod, &sandbox.id, &sandbox.ips);
+        }
         let pod_ip = self
             .shared
             .fields(pod, sandbox.as_ref())

@@ -16,7 +16,7 @@ const HASH_DIGITS: usize = 10;
 /// A set or map. Its specification never changes under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Set {
-    /// `set` or `map`.
+    /// `set` or `map`; or `counter`, which has no elements.
     pub(crate) kind: &'static str,
     /// `type …; flags …;`
     pub(crate) specification: String,
@@ -90,12 +90,13 @@ pub(crate) fn full(table: &str, new: &Ruleset) -> String {
 
 /// The transactions that lead from `old` to `new`, in order; none when they are equal.
 pub(crate) fn difference(table: &str, old: &Ruleset, new: &Ruleset) -> Vec<String> {
-    let steps = [
-        add(table, old, new),
-        switch(table, old, new),
-        remove(table, old, new),
-    ];
-    steps.into_iter().filter(|step| !step.is_empty()).collect()
+    let steps = steps(table, old, new).into_iter();
+    steps.filter(|step| !step.is_empty()).collect()
+}
+
+/// The same with the empty ones, so that several tables can take each step together.
+pub(crate) fn steps(table: &str, old: &Ruleset, new: &Ruleset) -> [String; 3] {
+    [add, switch, remove].map(|step| step(table, old, new))
 }
 
 /// What is new, with nothing leading there yet.

@@ -55,6 +55,11 @@ impl TableWatch {
         std::mem::take(&mut self.count)
     }
 
+    /// Takes the caller's own transactions off the count, so that [`Self::changed`] waits for those of others.
+    pub(crate) fn discount(&mut self, own: u32) {
+        self.count = self.take().saturating_sub(own);
+    }
+
     /// Reads `first` and all that waits behind it.
     fn read(&mut self, first: Received) {
         let (mut next, mut lost) = (Some(first), false);

@@ -72,8 +72,24 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     certificate(&mut text, "server", &config.serving_identity);
     managed_volumes(&mut text, context, &pods);
     claims::write(&mut text, context, &pods).await;
+    denied_packets(&mut text, context).await;
     process(&mut text);
     Ok(text.finish() + &metrics::text())
+}
+
+async fn denied_packets(text: &mut Text, context: &Context) {
+    let name = "xebec_network_policy_denied_packets_total";
+    let help = "Packets dropped for pods that a NetworkPolicy isolates";
+    text.family(name, Counter, help);
+    for denied in context.shared.policy_gate.denied().await {
+        let direction = denied.direction.to_string();
+        let labels = [
+            ("direction", direction.as_str()),
+            ("namespace", &denied.policy.namespace),
+            ("policy", &denied.policy.name),
+        ];
+        text.series(name, &labels, count(denied.packets), None);
+    }
 }
 
 /// How long a certificate is still good: alerts watch it.

@@ -1,0 +1,63 @@
+//! NetworkPolicies as nftables rules, in two tables that exist only while the cluster has a policy.
+//!
+//! | Module | Does |
+//! |---|---|
+//! | `watch` | the stream of policies, pods and namespaces from a master |
+//! | `cluster` | the node's copy of them, and which pod has which address |
+//! | `sandboxes` | the addresses and bridge ports that the container runtime has recorded |
+//! | `rules` | the table `inet xebec-policy`: who may connect to whom |
+//! | `binding` | the table `bridge xebec-policy`: a pod sends only as itself, and only through the routing layer |
+//! | `gate` | what the agent sees: pods wait here for their rules |
+//! | `enforce` | the loop that keeps the kernel equal to all this |
+//!
+//! It must not know Services: its rules see packets after their destination was translated.
+
+mod binding;
+mod cluster;
+mod enforce;
+mod gate;
+mod ranges;
+mod rules;
+mod sandboxes;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+pub(crate) use enforce::{Enforcer, remove_rules};
+pub use gate::{Denied, NotEnforced, PolicyGate};
+pub(crate) use watch::watch;
+
+use crate::config::Config;
+use crate::family::IpFamily;
+use crate::pod_network::CNI_RESULTS;
+
+/// The name of both tables.
+const NAME: &str = "xebec-policy";
+const FILTER_TABLE: &str = "inet xebec-policy";
+const BRIDGE_TABLE: &str = "bridge xebec-policy";
+
+/// What the rules need to know of the node.
+#[derive(Debug, Clone)]
+pub(crate) struct PolicyConfig {
+    node_name: String,
+    families: Vec<IpFamily>,
+    /// The addresses of the built-in cluster DNS.
+    cluster_dns: Vec<IpAddr>,
+    /// Where the runtime records sandboxes; none if pods are not on our bridge.
+    cni_results: Option<PathBuf>,
+}
+
+impl From<&Config> for PolicyConfig {
+    fn from(config: &Config) -> PolicyConfig {
+        let dns = config.cluster_dns.iter().copied();
+        PolicyConfig {
+            node_name: config.node_name.clone(),
+            families: config.families(),
+            cluster_dns: dns.filter(|_| config.dns).collect(),
+            cni_results: config.pod_network.then(|| CNI_RESULTS.into()),
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Keeps the kernel's tables equal to the policies, and lets pods start whose rules are in. The tables stay when it is dropped.
+//!
+//! Until a master has sent the policies, the tables of the former run stay as they are; if they are lost, they come from the checkpoint.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use health::Check;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::cluster::{Cluster, Saved};
+use super::gate::PolicyGate;
+use super::rules::Plan;
+use super::sandboxes::{self, Sandbox};
+use super::watch::Event;
+use super::{BRIDGE_TABLE, FILTER_TABLE, NAME, PolicyConfig};
+use crate::checkpoint::Checkpoint;
+use crate::error::NetworkError;
+use crate::kernel::ruleset::{full, steps};
+use crate::kernel::table_watch::TableWatch;
+use crate::kernel::{conntrack, nft};
+use crate::report::{POLL_PERIOD, report};
+
+/// How long new pods wait for a broken stream, which may hide a new policy. Then they start under the policies that are known.
+const RECONNECT_GRACE: Duration = Duration::from_secs(5);
+/// The shortest time between two restorations, should another program undo each.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What outlives a restart of the task.
+pub(crate) struct Enforcer {
+    config: PolicyConfig,
+    gate: Arc<PolicyGate>,
+    checkpoint: Checkpoint,
+    /// None until a master has responded.
+    cluster: Mutex<Option<Cluster>>,
+}
+
+/// Why the stream broke, and until when new pods wait for it.
+type Outage = Option<(String, Instant)>;
+
+impl Enforcer {
+    pub(crate) fn new(config: PolicyConfig, agent_dir: &Path, gate: Arc<PolicyGate>) -> Enforcer {
+        Enforcer {
+            config,
+            gate,
+            checkpoint: Checkpoint::new(agent_dir, "policies.json"),
+            cluster: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn keep_saved(&self, stop: &CancellationToken) {
+        let current = || Some(Saved(self.cluster.lock().as_ref()?.state.clone()));
+        self.checkpoint.keep_saved(stop, current).await;
+    }
+
+    /// Runs as long as `events` does.
+    pub(crate) async fn run(&self, mut events: BoxStream<'static, Event>, check: &Check) {
+        let mut own = self.gate.own.subscribe();
+        let mut kernel = Kernel::found().await;
+        let mut outage = None;
+        loop {
+            kernel.notice_changes().await;
+            let generation = own.borrow_and_update().generation;
+            // What came before a pod was handed in is part of its rules.
+            while let Some(Some(event)) = events.next().now_or_never() {
+                self.receive(event, &mut outage);
+            }
+            let is_listed = self.cluster.lock().is_some();
+            let mut wake = None;
+            if is_listed || !kernel.is_inherited {
+                let plan = self.plan(&mut kernel, generation);
+                // A checkpoint may be missing or stale: it removes no table.
+                let is_due = is_listed || plan.is_some();
+                if is_due && !report(check, kernel.sync(plan, &self.gate)).await {
+                    wake = Some(Instant::now() + POLL_PERIOD);
+                }
+            }
+            if wake.is_none() {
+                wake = self.admit(generation, &outage, check);
+            }
+            tokio::select! {
+                event = events.next() => {
+                    let Some(event) = event else { return };
+                    self.receive(event, &mut outage);
+                }
+                _ = own.changed() => {}
+                () = kernel.changed() => {}
+                () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+            }
+        }
+    }
+
+    fn receive(&self, event: Event, outage: &mut Outage) {
+        let mut cluster = self.cluster.lock();
+        let before = outage.take();
+        match event {
+            Event::Snapshot(state) => *cluster = Some(Cluster::new(Arc::new(state))),
+            Event::Changes(updates) => {
+                if let Some(cluster) = cluster.as_mut() {
+                    updates.into_iter().for_each(|update| cluster.apply(update));
+                }
+            }
+            Event::Unsupported => drop(cluster.get_or_insert_with(|| self.saved())),
+            Event::Failed(error) => {
+                let until = before.map_or(Instant::now() + RECONNECT_GRACE, |(_, until)| until);
+                *outage = Some((error.to_string(), until));
+            }
+        }
+    }
+
+    fn saved(&self) -> Cluster {
+        Cluster::new(self.checkpoint.load::<Saved>().unwrap_or_default().0)
+    }
+
+    fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Plan> {
+        let (mut listed, mut saved) = (self.cluster.lock(), None);
+        let cluster = (listed.as_mut()).unwrap_or_else(|| saved.insert(self.saved()));
+        if cluster.state.policies.is_empty() {
+            kernel.sandboxes = None;
+            return None;
+        }
+        let own = self.gate.own.borrow().newest_last();
+        kernel.sandboxes.take_if(|(read, _)| *read != generation);
+        let (_, sandboxes) = kernel.sandboxes.get_or_insert_with(|| {
+            let results = self.config.cni_results.as_deref();
+            (generation, results.map(sandboxes::read).unwrap_or_default())
+        });
+        Plan::new(cluster, &own, sandboxes, &self.config)
+    }
+
+    /// Lets the pods up to `generation` start if the policies are known; or says when to look again.
+    fn admit(&self, generation: u64, outage: &Outage, check: &Check) -> Option<Instant> {
+        let listed = (self.cluster.lock().as_ref()).map(|known| known.state.policies.len());
+        match (listed, outage) {
+            (None, None) => check.pending("waiting for the NetworkPolicies"),
+            (None, Some((cause, _))) => {
+                check.pending(format_args!("waiting for the NetworkPolicies: {cause}"));
+            }
+            (Some(_), Some((_, until))) if Instant::now() < *until => return Some(*until),
+            (Some(policies), outage) => {
+                if let Some((cause, _)) = outage.as_ref().filter(|_| policies > 0) {
+                    let cause = format!("the rules of NetworkPolicies may be outdated: {cause}");
+                    check.fail_with_fix(cause, "make a master reachable");
+                }
+                self.gate.enforced.send_replace(generation);
+            }
+        }
+        None
+    }
+}
+
+/// What is known of the kernel's tables.
+struct Kernel {
+    /// The last plan that was applied.
+    plan: Option<Plan>,
+    /// Whether the tables are exactly that plan; without one, whether they are absent.
+    is_exact: bool,
+    /// Whether they are as a former run has left them.
+    is_inherited: bool,
+    /// Only while there are tables.
+    watch: Option<TableWatch>,
+    /// How many transactions were ours since the watch was last asked.
+    transactions: u32,
+    next_restore: Instant,
+    /// With the generation of the agent's pods at which they were read.
+    sandboxes: Option<(u64, Vec<Sandbox>)>,
+}
+
+impl Kernel {
+    async fn found() -> Kernel {
+        let watch = TableWatch::new(&[NAME]).ok();
+        let filter = nft::has_rules(FILTER_TABLE, "forward-ingress", "vmap").await;
+        let bridge = nft::has_rules(BRIDGE_TABLE, "from-pods", "vmap").await;
+        Kernel {
+            plan: None,
+            is_exact: !filter && !bridge,
+            is_inherited: filter && bridge,
+            watch,
+            transactions: 0,
+            next_restore: Instant::now(),
+            sandboxes: None,
+        }
+    }
+
+    async fn changed(&mut self) {
+        match &mut self.watch {
+            Some(watch) => watch.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn notice_changes(&mut self) {
+        let counted = self.watch.as_mut().map_or(0, TableWatch::take);
+        if counted > std::mem::take(&mut self.transactions) {
+            tracing::warn!("another program changed the NetworkPolicy rules; restoring them");
+            sleep_until(self.next_restore).await;
+            self.next_restore = Instant::now() + RESTORE_INTERVAL;
+            (self.is_exact, self.is_inherited) = (false, false);
+        }
+    }
+
+    async fn sync(&mut self, plan: Option<Plan>, gate: &PolicyGate) -> Result<(), NetworkError> {
+        let was_exact = std::mem::take(&mut self.is_exact);
+        match &plan {
+            Some(new) => self.write(new, was_exact).await?,
+            None => {
+                self.watch = None;
+                if !was_exact || self.plan.is_some() {
+                    remove_rules().await?;
+                }
+            }
+        }
+        if let (Some(old), Some(new)) = (&self.plan, &plan) {
+            forget_former_owners(old, new).await;
+        }
+        *gate.counters.lock() = plan.iter().flat_map(|new| new.counters.clone()).collect();
+        (self.plan, self.is_exact, self.is_inherited) = (plan, true, false);
+        // The watch will report what was just done: that is no reason for another round.
+        self.notice_own_changes();
+        Ok(())
+    }
+
+    /// Forgets our own transactions. If there were others among them, the next round starts at once.
+    fn notice_own_changes(&mut self) {
+        let own = std::mem::take(&mut self.transactions);
+        if let Some(watch) = &mut self.watch {
+            watch.discount(own);
+        }
+    }
+
+    /// Each transaction changes both tables.
+    async fn write(&mut self, new: &Plan, was_exact: bool) -> Result<(), NetworkError> {
+        if self.watch.is_none() {
+            self.watch = Some(TableWatch::new(&[NAME])?);
+        }
+        if let Some(old) = self.plan.as_ref().filter(|_| was_exact) {
+            let filter = steps(FILTER_TABLE, &old.filter, &new.filter);
+            let bridge = steps(BRIDGE_TABLE, &old.bridge, &new.bridge);
+            let both = filter.into_iter().zip(bridge).map(|(a, b)| a + &b);
+            match self.apply(both.filter(|step| !step.is_empty())).await {
+                Ok(()) => return Ok(()),
+                Err(error) => {
+                    tracing::warn!(%error, "partial sync of NetworkPolicy rules failed; replacing all rules");
+                }
+            }
+        }
+        let whole = full(FILTER_TABLE, &new.filter) + &full(BRIDGE_TABLE, &new.bridge);
+        self.apply([whole].into_iter()).await
+    }
+
+    async fn apply(&mut self, steps: impl Iterator<Item = String>) -> Result<(), NetworkError> {
+        for step in steps.collect::<Vec<_>>() {
+            nft::apply(NAME, &step).await?;
+            self.transactions += 1;
+        }
+        Ok(())
+    }
+}
+
+/// Tracked connections pass without being judged, so those of a pod must end before another pod has its address.
+async fn forget_former_owners(old: &Plan, new: &Plan) {
+    let owners = old.owners.iter();
+    let left = owners.filter(|(ip, uid)| new.owners.get(ip) != Some(uid));
+    let left: BTreeSet<IpAddr> = left.map(|(ip, _)| *ip).collect();
+    if left.is_empty() || (old.counters.is_empty() && new.counters.is_empty()) {
+        return;
+    }
+    let deleted = tokio::task::spawn_blocking(move || conntrack::delete_flows_of(&left)).await;
+    if let Err(error) = deleted.unwrap_or_else(|error| Err(error.into())) {
+        tracing::warn!(%error, "failed to delete the conntrack entries of former pods");
+    }
+}
+
+/// May be repeated.
+pub(crate) async fn remove_rules() -> Result<(), NetworkError> {
+    let delete = |table| format!("add table {table}\ndelete table {table}\n");
+    let mut text = String::new();
+    for table in [FILTER_TABLE, BRIDGE_TABLE] {
+        // A kernel may lack a family that no policy has needed.
+        if nft::has_table(table).await {
+            text += &delete(table);
+        }
+    }
+    match text.is_empty() {
+        true => Ok(()),
+        false => nft::apply(NAME, &text).await,
+    }
+}

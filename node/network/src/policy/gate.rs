@@ -1,0 +1,136 @@
+//! Where the agent hands in its pods and waits until their rules are in the kernel, and reads the counters of denied packets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1 as core;
+use network_policy::{Direction, Key, Pod};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::FILTER_TABLE;
+use super::rules::Counters;
+use crate::kernel::nft;
+
+/// How long a container waits before its status says why.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A pod's rules did not reach the kernel in time.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "NetworkPolicies are not enforced for this pod yet; the agent's health check network-policy says why"
+)]
+pub struct NotEnforced;
+
+/// How many packets were dropped for pods that a policy isolates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Denied {
+    /// The policy's namespace and name.
+    pub policy: Key,
+    /// Into or out of its pods.
+    pub direction: Direction,
+    /// Since the agent last wrote the whole table.
+    pub packets: u64,
+}
+
+/// The pods that the agent runs, by uid.
+#[derive(Debug, Default)]
+pub(super) struct OwnPods {
+    pub(super) generation: u64,
+    pods: BTreeMap<String, OwnPod>,
+}
+
+#[derive(Debug)]
+struct OwnPod {
+    /// Of its last change.
+    generation: u64,
+    sandbox: String,
+    pod: Arc<Pod>,
+}
+
+impl OwnPods {
+    pub(super) fn newest_last(&self) -> Vec<Arc<Pod>> {
+        let mut all: Vec<_> = self.pods.values().collect();
+        all.sort_by_key(|own| own.generation);
+        all.into_iter().map(|own| own.pod.clone()).collect()
+    }
+}
+
+/// The link between the agent's pod workers and the enforcement of NetworkPolicies.
+#[derive(Debug, Default)]
+pub struct PolicyGate {
+    pub(super) own: watch::Sender<OwnPods>,
+    /// The generation of `own` that the kernel has.
+    pub(super) enforced: watch::Sender<u64>,
+    pub(super) counters: Mutex<Counters>,
+}
+
+impl PolicyGate {
+    /// Hands in a pod with the id and the addresses of its sandbox.
+    pub fn set(&self, pod: &core::Pod, sandbox: &str, ips: &[String]) {
+        let ips = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
+        let pod = Pod { ips, ..pod.into() };
+        self.own.send_if_modified(|own| {
+            let old = own.pods.get(&pod.uid);
+            let changes = old.is_none_or(|old| *old.pod != pod || old.sandbox != sandbox);
+            if changes {
+                own.generation += 1;
+                let new = OwnPod {
+                    generation: own.generation,
+                    sandbox: sandbox.to_owned(),
+                    pod: Arc::new(pod),
+                };
+                own.pods.insert(new.pod.uid.clone(), new);
+            }
+            changes
+        });
+    }
+
+    /// The pod's sandbox is gone.
+    pub fn remove(&self, uid: &str) {
+        self.own.send_if_modified(|own| {
+            let changes = own.pods.remove(uid).is_some();
+            own.generation += u64::from(changes);
+            changes
+        });
+    }
+
+    /// Waits until the kernel has the rules for the pod as it was last handed in. One that never was has none to wait for.
+    pub async fn wait(&self, uid: &str) -> Result<(), NotEnforced> {
+        let needed = self
+            .own
+            .borrow()
+            .pods
+            .get(uid)
+            .map_or(0, |pod| pod.generation);
+        let mut enforced = self.enforced.subscribe();
+        let reached = enforced.wait_for(|generation| *generation >= needed);
+        match tokio::time::timeout(WAIT_TIMEOUT, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(NotEnforced),
+        }
+    }
+
+    /// Lets every pod start: nothing is enforced.
+    pub(crate) fn open(&self) {
+        self.enforced.send_replace(u64::MAX);
+    }
+
+    /// For each policy that selects a pod of this node.
+    pub async fn denied(&self) -> Vec<Denied> {
+        if self.counters.lock().is_empty() {
+            return Vec::new();
+        }
+        let (listed, counters) = (nft::counters(FILTER_TABLE).await, self.counters.lock());
+        let known = listed.into_iter().filter_map(|(name, packets)| {
+            let (policy, direction) = counters.get(&name)?.clone();
+            Some(Denied {
+                policy,
+                direction,
+                packets,
+            })
+        });
+        known.collect()
+    }
+}

@@ -1,0 +1,67 @@
+//! Addresses and ports as sorted ranges that do not overlap, which is how nftables wants them.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use network_policy::Cidr;
+
+use crate::family::IpFamily;
+
+/// The first and the last.
+pub(super) type Range = (u128, u128);
+
+/// What is left of a block without its exceptions.
+pub(super) fn of_block(cidr: Cidr, except: &[Cidr]) -> Vec<Range> {
+    let family = IpFamily::of(cidr.0.addr());
+    let holes = except.iter().filter(|c| IpFamily::of(c.0.addr()) == family);
+    let mut left = vec![bounds(cidr.0)];
+    for (from, to) in holes.map(|hole| bounds(hole.0)) {
+        let cut = left.into_iter().flat_map(|(first, last)| {
+            let below = (first < from).then(|| (first, last.min(from - 1)));
+            let above = (last > to).then(|| (first.max(to + 1), last));
+            below.into_iter().chain(above)
+        });
+        left = cut.collect();
+    }
+    left
+}
+
+fn bounds(block: IpNet) -> Range {
+    let number = |address| match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()),
+        IpAddr::V6(address) => address.to_bits(),
+    };
+    (number(block.network()), number(block.broadcast()))
+}
+
+/// The address that a bound of [`of_block`] stands for.
+pub(super) fn address(family: IpFamily, number: u128) -> String {
+    match (family, u32::try_from(number)) {
+        (IpFamily::V4, Ok(bits)) => Ipv4Addr::from_bits(bits).to_string(),
+        // All eight groups: nft does not read every short form.
+        _ => (Ipv6Addr::from_bits(number).segments())
+            .map(|group| format!("{group:x}"))
+            .join(":"),
+    }
+}
+
+/// Their union as the right side of a match; none if it is empty.
+pub(super) fn text(mut ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Option<String> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, kept| {
+        let touches = next.0 <= kept.1.saturating_add(1);
+        if touches {
+            kept.1 = kept.1.max(next.1);
+        }
+        touches
+    });
+    let each = ranges.into_iter().map(|(first, last)| match first == last {
+        true => show(first),
+        false => format!("{}-{}", show(first), show(last)),
+    });
+    match each.collect::<Vec<_>>().as_slice() {
+        [] => None,
+        [one] => Some(one.clone()),
+        several => Some(format!("{{ {} }}", several.join(", "))),
+    }
+}

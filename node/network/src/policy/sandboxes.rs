@@ -1,0 +1,55 @@
+//! The sandboxes on the bridge, from the results that the runtime's CNI library records.
+//!
+//! A record is written before the runtime reports a sandbox and removed with its address, so it is never behind, as the API may be.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use ipnet::IpNet;
+use serde_json::Value;
+
+/// Records are named `NETWORK-SANDBOX-DEVICE`.
+const FILE_PREFIX: &str = "xebec-";
+
+/// A pod's attachment to the bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Sandbox {
+    pub(super) uid: String,
+    pub(super) namespace: String,
+    /// The host's end of its pair of devices.
+    pub(super) port: String,
+    /// Of the pod's end.
+    pub(super) mac: [u8; 6],
+    pub(super) ips: Vec<IpAddr>,
+}
+
+/// Those whose device exists: records outlive a reboot.
+pub(super) fn read(results: &Path) -> Vec<Sandbox> {
+    let files = std::fs::read_dir(results).into_iter().flatten().flatten();
+    let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(FILE_PREFIX));
+    let records = ours.filter_map(|file| std::fs::read(file.path()).ok());
+    let all = records.filter_map(|bytes| parse(&serde_json::from_slice(&bytes).ok()?));
+    all.filter(|sandbox| nix::net::if_::if_nametoindex(sandbox.port.as_str()).is_ok())
+        .collect()
+}
+
+fn parse(record: &Value) -> Option<Sandbox> {
+    let argument = |name: &str| {
+        let mut arguments = record["cniArgs"].as_array()?.iter();
+        arguments.find(|pair| pair[0] == name)?[1].as_str()
+    };
+    let devices = record["result"]["interfaces"].as_array()?;
+    let inside = devices.iter().find(|one| one["sandbox"].is_string())?;
+    let mut names = devices.iter().filter_map(|one| one["name"].as_str());
+    let port = names.find(|name| name.starts_with("veth"))?;
+    let mac = hex::decode(inside["mac"].as_str()?.replace(':', "")).ok()?;
+    let ips = record["result"]["ips"].as_array()?.iter();
+    let ips = ips.filter_map(|one| one["address"].as_str()?.parse::<IpNet>().ok());
+    Some(Sandbox {
+        uid: argument("K8S_POD_UID")?.to_owned(),
+        namespace: argument("K8S_POD_NAMESPACE")?.to_owned(),
+        port: port.to_owned(),
+        mac: mac.try_into().ok()?,
+        ips: ips.map(|address| address.addr()).collect(),
+    })
+}
