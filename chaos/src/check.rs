@@ -1,6 +1,7 @@
 //! Checkers: each takes the history and says what in it must not be. Pure; they know no server, no clock, no fault.
 
 mod acknowledged;
+mod addresses;
 mod agree;
 mod append;
 pub mod available;
@@ -184,5 +185,6 @@ pub fn all(level: Level, history: &History) -> Vec<Verdict> {
     let run = |(name, promise, check): &(&'static str, &'static str, Check)| {
         check(history).finish(name, promise)
     };
-    checkers.iter().map(run).collect()
+    let verdicts = checkers.iter().map(run);
+    verdicts.chain(addresses::verdict(history)).collect()
 }

@@ -76,6 +76,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     pub agents: Vec<Member>,
     pub network: Network,
+    /// Whether the masters have a virtual IP address and a pool for load balancers.
+    pub announces: bool,
     setting: Setting,
     /// Members that were added again.
     additions: usize,
@@ -111,6 +113,7 @@ impl Cluster {
             members,
             agents: Vec::new(),
             network,
+            announces: false,
             setting: setting.clone(),
             additions: 0,
             kubeconfig: None,

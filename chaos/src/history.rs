@@ -2,7 +2,9 @@
 //!
 //! Times are nanoseconds on the one monotonic clock of the run. Must not know how anything was called or is checked.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -327,6 +329,15 @@ impl fmt::Display for Recovery {
     }
 }
 
+/// Who replied to one ARP request for an announced address.
+#[derive(Clone, Debug, Serialize)]
+pub struct Holders {
+    /// Since the first request.
+    pub at: Duration,
+    pub address: Ipv4Addr,
+    pub macs: BTreeSet<String>,
+}
+
 /// Everything that was recorded.
 #[derive(Default)]
 pub struct History {
@@ -340,6 +351,7 @@ pub struct History {
     pub volumes: Vec<VolumeUse>,
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,
+    pub holders: Vec<Holders>,
     /// When the workload had ended and the faults were healed.
     pub ended: Nanos,
 }

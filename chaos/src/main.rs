@@ -6,6 +6,7 @@
 //! what a member asks of its disk, builds the disks that a power loss may leave by POSIX's rules, and starts a member on each.
 //! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load.
 
+mod addresses;
 mod bench;
 mod check;
 mod cluster;

@@ -22,7 +22,7 @@ use crate::load::{self, Pace, Shared};
 use crate::observe::{Observed, watch_leader};
 use crate::random::Random;
 use crate::report;
-use crate::{upgrade, volumes};
+use crate::{addresses, upgrade, volumes};
 
 #[derive(Args, Clone)]
 pub struct RunArgs {
@@ -350,6 +350,7 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         Level::Store | Level::Cluster => begun,
     };
     let observer = watch_leader(&cluster, start, observed.clone())?;
+    let addresses = addresses::Observer::start(&cluster).await?;
     let nemesis = Nemesis {
         observed: observed.clone(),
         start,
@@ -365,6 +366,9 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     heal(&mut cluster).await?;
     let mut history = load.end(&mut cluster, &shared).await?;
     observer.abort();
+    if let Some(addresses) = addresses {
+        history.holders = addresses.end().await?;
+    }
     let mut observed = observed.take();
     history.symptoms = std::mem::take(&mut observed.symptoms);
     history.recoveries = std::mem::take(&mut observed.recoveries);

@@ -234,12 +234,7 @@ async fn start(
     opened: Opened,
     lifetime: &Lifetime,
 ) -> Result<Running> {
-    let Opened {
-        store,
-        pki,
-        tls,
-        settings,
-    } = opened;
+    let (store, pki, tls) = (opened.store, opened.pki, opened.tls);
     notify_of_reset(args, identified, &store, &tls, lifetime);
     if args.store_client_port != 0 {
         serve_store(args, identified, &store, tls, lifetime).await?;
@@ -250,7 +245,7 @@ async fn start(
     let name = &identified.node_name;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
-    let settings = settings::decide(&store, args, name, settings, &versions).await?;
+    let settings = settings::decide(&store, args, name, opened.settings, &versions).await?;
     let settings = follow_settings(&store, server, settings, health, lifetime);
     let living = masters::watch_heartbeats(store.clone(), health);
     let (snapshots, saving) =
@@ -294,9 +289,8 @@ async fn start(
     masters::warn_about_two(&store);
     // Not before the store holds the cluster's keys.
     if let Some(saving) = saving {
-        lifetime
-            .tasks
-            .spawn(stop.clone().run_until_cancelled_owned(saving));
+        let saving = stop.clone().run_until_cancelled_owned(saving);
+        lifetime.tasks.spawn(saving);
     }
     let api = SocketAddr::new(identified.advertise_address, port);
     Ok(Running {

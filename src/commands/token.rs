@@ -3,6 +3,7 @@
 //! Upstream: `cmd/kubeadm/app/cmd/token.go`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use comfy_table::{Table, presets::NOTHING};
@@ -14,6 +15,7 @@ use kube::{Api, ResourceExt};
 
 use crate::cli::{ClusterArgs, TokenArgs, TokenCommand, TokenRole};
 use crate::join_token::{BootstrapToken, JoinToken, is_id};
+use crate::masters::settings;
 
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
@@ -36,11 +38,27 @@ pub async fn run(args: TokenArgs) -> Result<()> {
                 "{}",
                 create(&args.cluster, client, role, &ttl, &description).await?
             );
-            Ok(())
+            print_hint(&args.cluster, role).await
         }
         TokenCommand::List => list(&api).await,
         TokenCommand::Delete { token } => delete(&api, &token).await,
     }
+}
+
+/// Says where to join if the masters have one address. Not on standard output, which scripts take as the token.
+async fn print_hint(cluster: &ClusterArgs, role: TokenRole) -> Result<()> {
+    let vip = settings::saved_api_vip(&cluster.data_dir);
+    // A kubeconfig may lead to another cluster than this machine's.
+    let is_own = cluster.path().starts_with(&cluster.data_dir);
+    if let Some(vip) = vip.filter(|_| is_own) {
+        let api = SocketAddr::new(vip, cluster.port().await?);
+        let command = match role {
+            TokenRole::Agent => "agent --server",
+            TokenRole::Server => "server --join",
+        };
+        eprintln!("On the new machine, run: xebec install {command} https://{api} --token TOKEN");
+    }
+    Ok(())
 }
 
 /// Makes a token at the master that `client` talks to.

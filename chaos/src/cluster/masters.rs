@@ -17,6 +17,10 @@ const MASTERS: &str = "/xebec/masters";
 
 impl Cluster {
     pub(super) async fn found_masters(&mut self) -> Result<()> {
+        // Older versions do not know these flags.
+        let mut help = tokio::process::Command::new(&self.setting.program);
+        let help = run_async(help.args(["server", "--help"])).await?;
+        self.announces = self.network.has_links() && help.contains("--api-vip");
         self.set_master_arguments(0, None);
         self.start_member(0)?;
         let file = self.members[0].data().join("server/admin.kubeconfig");
@@ -38,10 +42,16 @@ impl Cluster {
             "server".to_owned(),
             format!("--data-dir={}", self.members[number].data().display()),
             format!("--node-name={}", self.members[number].name),
-            format!("--bind-address={address}"),
             format!("--advertise-address={address}"),
             "--disable-agent".to_owned(),
         ];
+        if self.announces {
+            let (vip, pool) = (self.network.api_vip(), self.network.pool_address());
+            arguments.push(format!("--api-vip={vip}"));
+            arguments.push(format!("--load-balancer-pool={pool}-{pool}"));
+        } else {
+            arguments.push(format!("--bind-address={address}"));
+        }
         if let Some((master, token)) = join {
             let master = self.address(master);
             arguments.push(format!("--join=https://{master}:{API_PORT}"));

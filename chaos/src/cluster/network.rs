@@ -35,6 +35,9 @@ const BRIDGES: &str = "xc";
 /// Of addresses on the bridge: the machine itself, where clients are, and the first host.
 const GATEWAY: u8 = 1;
 const FIRST_HOST: u8 = 10;
+/// And those that move between hosts.
+const API_VIP: u8 = 5;
+const POOL_ADDRESS: u8 = 6;
 
 impl Network {
     /// Namespaces if this may make them, else loopback.
@@ -104,6 +107,21 @@ impl Network {
 
     pub fn has_links(&self) -> bool {
         self.bridge.is_some()
+    }
+
+    pub fn bridge(&self) -> Option<&str> {
+        self.bridge.as_deref()
+    }
+
+    pub fn api_vip(&self) -> Ipv4Addr {
+        let [a, b, c] = self.prefix;
+        Ipv4Addr::new(a, b, c, API_VIP)
+    }
+
+    /// The only one of the load balancers' pool.
+    pub fn pool_address(&self) -> Ipv4Addr {
+        let [a, b, c] = self.prefix;
+        Ipv4Addr::new(a, b, c, POOL_ADDRESS)
     }
 
     /// Where clients call from.

@@ -174,5 +174,8 @@ pub fn save(history: &History, file: &Path) -> Result<()> {
     for recovery in &history.recoveries {
         line(json!({ "recovery": recovery }))?;
     }
+    for holders in &history.holders {
+        line(json!({ "holders": holders }))?;
+    }
     Ok(out.flush()?)
 }

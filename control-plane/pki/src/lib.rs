@@ -157,6 +157,8 @@ struct Issued {
     node: Option<[Profile; 2]>,
     /// The administrator's kubeconfigs, with the server's URL.
     kubeconfigs: Vec<(PathBuf, String)>,
+    /// A further name of the API server.
+    api_vip: Option<IpAddr>,
 }
 
 impl Pki {
@@ -190,6 +192,12 @@ impl Pki {
         Ok(pki)
     }
 
+    /// Puts the masters' virtual IP into the API server's certificate, while it serves.
+    pub fn set_api_vip(&self, vip: Option<IpAddr>) -> Result<(), PkiError> {
+        self.0.issued.lock().api_vip = vip;
+        self.renew(SystemTime::now()).map(drop)
+    }
+
     /// Issues again what will not last. Returns when this should be called next.
     pub fn renew(&self, now: SystemTime) -> Result<SystemTime, PkiError> {
         let Shared {
@@ -206,7 +214,11 @@ impl Pki {
         } = &*self.0;
         let issued = issued.lock();
         let ca = ca.load();
-        serving.replace(&ca.ensure(dir, &Profile::apiserver(config), now)?)?;
+        let mut with_vip = config.clone();
+        with_vip
+            .tls_sans
+            .extend(issued.api_vip.map(|vip| vip.to_string()));
+        serving.replace(&ca.ensure(dir, &Profile::apiserver(&with_vip), now)?)?;
         kubelet_client.replace(&ca.ensure(dir, &Profile::kubelet_client(), now)?)?;
         let admin = ca.ensure(dir, &Profile::admin(), now)?;
         for (path, url) in &issued.kubeconfigs {

@@ -15,7 +15,7 @@ use crate::services::{ServiceCache, ServiceInfo, SliceInfo};
 use crate::testbed::{Namespace, NoAgent, missing};
 
 const ADDRESSES: [&str; 2] = ["192.0.2.99", "2001:db8::99"];
-const NAMES: [&str; 2] = ["a", "b"];
+const NAMES: [&str; 2] = ["node0", "node1"];
 
 /// A client whose bridge has two nodes.
 fn lan() -> (Namespace, [Namespace; 2]) {
@@ -134,9 +134,9 @@ fn a_pool_address_moves_when_its_holder_is_cut_off_or_ends() {
         eventually("the addresses move", || is_there().then_some(()));
     };
     let second = start(1);
-    client.ip("link set a down");
+    client.ip("link set node0 down");
     moves_to(1);
-    client.ip("link set a up");
+    client.ip("link set node0 up");
     drop(second);
     moves_to(0);
 

@@ -57,8 +57,8 @@ impl Notifications {
 /// Says when devices, addresses or routes should be compared again.
 pub(crate) struct LinkWatch {
     notifications: Notifications,
-    /// The device whose neighbour and FDB entries count too; those of others change all the time.
-    pub(crate) neighbours_of: Option<u32>,
+    /// The devices whose neighbour and FDB entries count too; those of others change all the time.
+    pub(crate) neighbours_of: Vec<u32>,
     due: Instant,
 }
 
@@ -70,10 +70,12 @@ impl LinkWatch {
             libc::RTNLGRP_IPV4_IFADDR,
             libc::RTNLGRP_IPV4_ROUTE,
             libc::RTNLGRP_IPV4_NETCONF,
+            libc::RTNLGRP_IPV6_IFADDR,
+            libc::RTNLGRP_IPV6_ROUTE,
         ];
         Ok(LinkWatch {
             notifications: Notifications::open(libc::NETLINK_ROUTE as isize, &groups)?,
-            neighbours_of: None,
+            neighbours_of: Vec::new(),
             due: Instant::now() + RESYNC_PERIOD,
         })
     }
@@ -94,9 +96,14 @@ impl LinkWatch {
     }
 
     fn counts(&self, (kind, payload): (u16, &[u8])) -> bool {
+        // A virtual IP is renewed all the time. `struct ifaddrmsg` has the prefix length and the flags after one byte.
+        if let (libc::RTM_NEWADDR, [_, 32 | 128, flags, ..]) = (kind, payload) {
+            return u32::from(*flags) & libc::IFA_F_DEPRECATED == 0;
+        }
         let is_neighbour = matches!(kind, libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH);
         // `struct ndmsg` has the device's index after four bytes.
         let device = payload.get(4..).and_then(<[u8]>::first_chunk);
-        !is_neighbour || device.map(|bytes| u32::from_ne_bytes(*bytes)) == self.neighbours_of
+        !is_neighbour
+            || device.is_some_and(|bytes| self.neighbours_of.contains(&u32::from_ne_bytes(*bytes)))
     }
 }

@@ -1,0 +1,228 @@
+//! Addresses that move: the masters' virtual IP, and those of a load balancer's pool. Needs root.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use tests::{
+    Kubectl, Machine, Network, WEB, binary, contains, eventually, ready_nodes, run, token,
+};
+
+/// What a busy machine may take for one step.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+
+fn beside(machine: &Machine, last: u8) -> Ipv4Addr {
+    let [a, b, c, _] = machine.host.address.octets();
+    Ipv4Addr::new(a, b, c, last)
+}
+
+/// A master without a node that is given the flags at its second start.
+fn first_master(network: &Network, flags: impl Fn(&Machine) -> Vec<String>) -> Result<Machine> {
+    let alone = ["--disable-agent".to_owned()];
+    let mut master = Machine::start(network.host(10)?, "server", "master-10", &alone)?;
+    ready_nodes(&master.kubectl()?, 0)?;
+    master.process.take().context("running")?.stop()?;
+    master.arguments.extend(flags(&master));
+    master.spawn()?;
+    ready_nodes(&master.kubectl()?, 0)?;
+    Ok(master)
+}
+
+/// The only machine that has the address.
+fn holder(machines: &[Machine], address: Ipv4Addr) -> Result<usize> {
+    eventually("one master has the address", WAIT_TIMEOUT, || {
+        let mut holders = Vec::new();
+        for (number, machine) in machines.iter().enumerate() {
+            holders.extend(has(machine, address)?.then_some(number));
+        }
+        ensure!(holders.len() == 1, "{holders:?}");
+        Ok(holders[0])
+    })
+}
+
+fn has(machine: &Machine, address: Ipv4Addr) -> Result<bool> {
+    let shown = run(machine.host.command("ip").arg("address"), "")?.ok()?;
+    Ok(shown.contains(&format!(" {address}/")))
+}
+
+/// Waits until a client is served again, and prints how long that took.
+fn goes_on<T>(fault: &str, served: impl Fn() -> Result<T>) -> Result<T> {
+    let start = Instant::now();
+    // Several tries at a time, since the pauses of `eventually` grow.
+    let tries = || (0..30).fold(served(), |result, _| result.or_else(|_| served()));
+    let result = eventually(fault, WAIT_TIMEOUT, tries)?;
+    println!("{fault}: served again after {:.2?}", start.elapsed());
+    Ok(result)
+}
+
+fn connect(address: Ipv4Addr, port: u16) -> std::io::Result<TcpStream> {
+    TcpStream::connect_timeout(&(address, port).into(), Duration::from_millis(100))
+}
+
+#[test]
+fn kubectl_goes_on_at_the_masters_address() -> Result<()> {
+    let (network, directory) = (Network::new()?, tempfile::tempdir()?);
+    let kubeconfig = directory.path().join("kubeconfig");
+    let mut first = first_master(&network, |master| {
+        vec![
+            format!("--api-vip={}", beside(master, 99)),
+            format!("--write-kubeconfig={}", kubeconfig.display()),
+        ]
+    })?;
+    let vip = beside(&first, 99);
+    let url = format!("https://{vip}:6443");
+    let kubectl = Kubectl::new(first.kubectl()?.program(), &kubeconfig);
+    ready_nodes(&kubectl, 0)?;
+    contains(&kubectl.run("config view")?, &url)?;
+    let mut create = Command::new(binary()?);
+    create.args(["token", "create", "--role=server", "--data-dir"]);
+    let created = run(create.arg(first.data_dir()), "")?;
+    contains(&created.stderr, &format!("--join {url}"))?;
+    // The others learn the address when they join.
+    let flags = [
+        "--disable-agent".to_owned(),
+        format!("--join={url}"),
+        format!("--token={}", created.ok()?.trim()),
+    ];
+    let mut masters = vec![first];
+    for last in [20, 30] {
+        let name = format!("master-{last}");
+        let mut master = Machine::start(network.host(last)?, "server", &name, &flags)?;
+        ready_nodes(&master.kubectl()?, 0)?;
+        masters.push(master);
+    }
+    for fault in ["power-loss", "killed", "frozen", "cut-off", "stopped"] {
+        let number = holder(&masters, vip)?;
+        let master = &mut masters[number];
+        master
+            .host
+            .set_plugged(!matches!(fault, "power-loss" | "cut-off"))?;
+        match fault {
+            "power-loss" | "killed" => master.kill()?,
+            "frozen" => master.process.as_ref().context("running")?.signal("STOP")?,
+            "stopped" => master.process.take().context("running")?.stop()?,
+            _ => {}
+        }
+        ensure!(
+            fault != "stopped" || !has(master, vip)?,
+            "it was not released"
+        );
+        goes_on(fault, || {
+            connect(vip, 6443)?;
+            kubectl.run("create configmap --request-timeout=2s -o name x --dry-run=server")
+        })?;
+        eventually("the address is gone there", WAIT_TIMEOUT, || {
+            ensure!(!has(master, vip)?);
+            Ok(())
+        })?;
+        kubectl.run(&format!("create configmap {fault}"))?;
+        master.host.set_plugged(true)?;
+        match &master.process {
+            Some(process) => process.signal("CONT")?,
+            None => master.spawn()?,
+        }
+        ready_nodes(&master.kubectl()?, 0)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_wrong_address_for_the_masters_is_refused() -> Result<()> {
+    let network = Network::new()?;
+    let host = network.host(10)?;
+    let [a, b, c, _] = host.address.octets();
+    for (flags, why) in [
+        (format!("{}", host.address), "unused address"),
+        ("127.0.0.9".to_owned(), "unused address"),
+        ("198.51.100.9".to_owned(), "no Ethernet interface"),
+        ("2001:db8::9".to_owned(), "address family"),
+        ("10.43.0.9".to_owned(), "--service-cidr"),
+        (format!("{a}.{b}.{c}.255"), "reserved"),
+        (
+            format!("{a}.{b}.{c}.99 --bind-address={}", host.address),
+            "--bind-address",
+        ),
+        (
+            format!("{a}.{b}.{c}.99 --load-balancer-pool={a}.{b}.{c}.96/28"),
+            "--load-balancer-pool",
+        ),
+    ] {
+        let (directory, mut server) = (tempfile::tempdir()?, host.command("timeout"));
+        server
+            .arg("30")
+            .arg(binary()?)
+            .args(["server", "--disable-agent", "--data-dir"]);
+        server
+            .arg(directory.path())
+            .arg("--api-vip")
+            .args(flags.split(' '));
+        let said = run(&mut server, "")?.stderr;
+        contains(&said, "--api-vip")?;
+        contains(&said, why)?;
+    }
+    Ok(())
+}
+
+/// The node whose pod responds at the address.
+fn served_by(address: Ipv4Addr) -> Result<usize> {
+    let (mut stream, mut response) = (connect(address, 80)?, String::new());
+    stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    stream.read_to_string(&mut response)?;
+    let (_, node) = response.split_once("on node-").context("no response")?;
+    Ok(node.trim().parse()?)
+}
+
+#[test]
+fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = first_master(&network, |master| {
+        vec![format!("--load-balancer-pool={0}-{0}", beside(master, 200))]
+    })?;
+    let (kubectl, address) = (master.kubectl()?, beside(&master, 200));
+    let flags = [
+        format!("--server=https://{}:6443", master.host.address),
+        format!(
+            "--token={}",
+            token(&master.kubeconfig(), &["create"])?.trim()
+        ),
+    ];
+    let start =
+        |n: u8| Machine::start(network.host(20 + n)?, "agent", &format!("node-{n}"), &flags);
+    let mut nodes = [start(0)?, start(1)?];
+    ready_nodes(&kubectl, 2)?;
+    // With this policy the pod that responds is on the holder.
+    let balanced = "  type: LoadBalancer\n  externalTrafficPolicy: Local\n";
+    kubectl.run_with("apply -f -", &format!("{WEB}{balanced}"))?;
+    kubectl.run("rollout status daemonset/web --timeout=90s")?;
+    let first = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
+    ensure!(
+        connect(address, 10250).is_err(),
+        "the agent's port is exposed"
+    );
+    let moves_from = |fault: &str, node: usize| {
+        goes_on(fault, || {
+            ensure!(served_by(address)? != node, "it has not moved");
+            Ok(())
+        })
+    };
+    nodes[first].host.set_plugged(false)?;
+    moves_from("cut-off", first)?;
+    nodes[first].host.set_plugged(true)?;
+
+    master.kill()?;
+    let second = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
+    nodes[second].kill()?;
+    moves_from("killed", second)?;
+    nodes[second].spawn()?;
+    eventually("the agent runs", WAIT_TIMEOUT, || {
+        Ok(connect(nodes[second].host.address, 10256)?)
+    })?;
+
+    let third = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
+    nodes[third].host.set_plugged(false)?;
+    nodes[third].kill()?;
+    moves_from("power-loss", third)
+}
