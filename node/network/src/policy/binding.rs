@@ -1,6 +1,6 @@
 //! Binds each port of the bridge to its pod's addresses, as a ruleset. Pure.
 //!
-//! Policies go by addresses and are judged in the routing layer. So a pod must send only as itself, and a frame that would go from port
+//! Policies go by addresses and are evaluated in the routing layer. So a pod must send only as itself, and a frame that would go from port
 //! to port must not carry data for or from an isolated pod. Devices that no sandbox has are left alone.
 
 use std::collections::BTreeSet;

@@ -264,7 +264,7 @@ impl Kernel {
     }
 }
 
-/// Tracked connections pass without being judged, so those of a pod must end before another pod has its address.
+/// Tracked connections pass without being evaluated, so those of a pod must end before another pod has its address.
 async fn forget_former_owners(old: &Plan, new: &Plan) {
     let owners = old.owners.iter();
     let left = owners.filter(|(ip, uid)| new.owners.get(ip) != Some(uid));

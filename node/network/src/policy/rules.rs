@@ -1,6 +1,6 @@
 //! Who may connect to whom, as a ruleset. Pure.
 //!
-//! Only a connection's first packet is judged. A map leads from the address of an isolated pod to a chain that tries the policies of
+//! Only a connection's first packet is evaluated. A map leads from the address of an isolated pod to a chain that tries the policies of
 //! that pod and then drops, so other policies cost a packet nothing. Each direction has a base chain of its own, since both must accept.
 //! What the node itself sends passes no rule.
 

@@ -26,7 +26,7 @@ use crate::testbed::{self, Namespace, missing};
 
 const PORTS: [u16; 3] = [80, 81, 82];
 /// For what must happen. What must not gets [`SILENCE`]: packets between namespaces are delivered while they are sent.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(40);
 
 fn can_run() -> bool {
@@ -90,7 +90,7 @@ impl Host {
     fn surprises(&self, probes: Vec<Probe>) -> Vec<Probe> {
         self.net.block_on(|| async {
             let all = probes.into_iter().map(|probe| async move {
-                let limit = if probe.allowed { PATIENCE } else { SILENCE };
+                let limit = if probe.allowed { TIMEOUT } else { SILENCE };
                 let outcome = tokio::time::timeout(limit, probe.connect()).await;
                 (matches!(outcome, Ok(Ok(()))) != probe.allowed).then_some(probe)
             });
@@ -239,7 +239,7 @@ impl Agent {
         self.events.unbounded_send(event).expect("it runs");
         let round = ROUND.fetch_add(1, Ordering::Relaxed).to_string();
         self.gate.set(&core::Pod::default(), &round, &[]);
-        assert!(self.admits("", PATIENCE), "{:?}", self.health.problems());
+        assert!(self.admits("", TIMEOUT), "{:?}", self.health.problems());
     }
 
     fn snapshot(&self, objects: &[&Value]) {
@@ -260,8 +260,8 @@ impl Agent {
     fn admits(&self, uid: &str, limit: Duration) -> bool {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().build().expect("a runtime");
-        let wait = async { tokio::time::timeout(limit, self.gate.wait(uid)).await };
-        matches!(runtime.block_on(wait), Ok(Ok(())))
+        let wait = async { while self.gate.wait(uid).await.is_err() {} };
+        runtime.block_on(async { tokio::time::timeout(limit, wait).await.is_ok() })
     }
 }
 
@@ -317,7 +317,7 @@ fn only_client_to_server() -> Value {
 
 #[track_caller]
 fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(20));

@@ -6,9 +6,14 @@ use super::*;
 
 /// Whether a datagram from `source` in one pod to `to` arrives in another.
 fn arrives(from: &Host, source: &str, receiver: &Host, to: &str, limit: Duration) -> bool {
+    let any = if to.contains(':') {
+        "[::]:0"
+    } else {
+        "0.0.0.0:0"
+    };
     let listener = receiver
         .net
-        .run(|| UdpSocket::bind("[::]:0"))
+        .run(move || UdpSocket::bind(any))
         .expect("a port");
     let port = listener.local_addr().expect("bound").port();
     let (source, to) = (source.to_owned(), to.parse().expect("an address"));
@@ -32,7 +37,7 @@ fn arrives(from: &Host, source: &str, receiver: &Host, to: &str, limit: Duration
     }
 }
 
-/// The fourth or the third word of `ip -brief`.
+/// The address that `ip -brief` shows for one device.
 fn own(host: &Host, what: &str) -> String {
     let text = host.net.sh(&format!("ip -brief {what}"));
     let word = text.split_whitespace().nth(2).expect("an address");
@@ -88,7 +93,7 @@ fn frames_do_not_get_around_policies() {
         ];
         for policy in policies {
             agent.snapshot(&[&a, &b, &c].into_iter().chain(&policy).collect::<Vec<_>>());
-            let limit = if policy.is_none() { PATIENCE } else { SILENCE };
+            let limit = if policy.is_none() { TIMEOUT } else { SILENCE };
             for (source, to) in ways {
                 let has_arrived = arrives(&other, source, &server, to, limit);
                 assert_eq!(
@@ -99,7 +104,7 @@ fn frames_do_not_get_around_policies() {
             }
         }
         assert!(
-            arrives(&client, "10.42.0.2", &server, "10.42.0.255", PATIENCE),
+            arrives(&client, "10.42.0.2", &server, "10.42.0.255", TIMEOUT),
             "neither is isolated"
         );
     }
@@ -115,7 +120,7 @@ fn a_pod_has_only_its_own_addresses_for_its_neighbors() {
     other.net.sh("ip addr add 10.42.0.99/32 dev eth0; ip addr add fd42::99/128 dev eth0 nodad preferred_lft 0");
     for policy in [None, Some(only_client_to_server())] {
         agent.snapshot(&[&a, &b, &c].into_iter().chain(&policy).collect::<Vec<_>>());
-        let limit = if policy.is_none() { PATIENCE } else { SILENCE };
+        let limit = if policy.is_none() { TIMEOUT } else { SILENCE };
         node.host
             .net
             .sh("ip neigh flush all; ip -6 neigh flush all");

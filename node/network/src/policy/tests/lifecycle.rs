@@ -26,7 +26,7 @@ fn a_pod_is_protected_when_it_is_admitted_and_inherits_nothing() {
     );
     // The masters have not sent the server yet.
     agent.snapshot(&[&a, &c, &only_client_to_server()]);
-    assert!(agent.admits("server", PATIENCE));
+    assert!(agent.admits("server", TIMEOUT));
     other.reaches(server, false);
     client.reaches(server, true);
     let gate = agent.gate.clone();
@@ -52,7 +52,7 @@ fn a_pod_is_protected_when_it_is_admitted_and_inherits_nothing() {
         flow.send_to(b"?", "10.42.0.3:80").expect("sent");
         flow.recv(&mut [0; 8]).is_ok()
     };
-    assert!(echoes(PATIENCE) && echoes(PATIENCE));
+    assert!(echoes(TIMEOUT) && echoes(TIMEOUT));
     // Another pod gets the client's addresses, while the masters still list the client.
     let heir = pod("a", "heir", &json!({}), 0, 2);
     let link = client.net.sh("ip -brief link show eth0");
@@ -62,7 +62,7 @@ fn a_pod_is_protected_when_it_is_admitted_and_inherits_nothing() {
         &heir,
     );
     agent.hand_in(&heir, addresses(0, 2));
-    assert!(agent.admits("heir", PATIENCE));
+    assert!(agent.admits("heir", TIMEOUT));
     assert!(!echoes(SILENCE), "the former pod's flow");
     client.reaches(server, false);
     client.reaches(addresses(0, 4), true);

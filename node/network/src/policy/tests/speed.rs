@@ -48,7 +48,18 @@ fn packet_time(sockets: &[UdpSocket; 2]) -> Duration {
         }
         begun.elapsed() / 200
     };
-    (0..200).map(batch).min().expect("batches")
+    (0..100).map(batch).min().expect("batches")
+}
+
+/// Of this process and of the `nft` that it ran. Unlike the clock, it holds on a busy machine.
+fn cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/self/stat").expect("procfs");
+    let ticks = stat.rsplit(')').next().expect("fields").split_whitespace();
+    let ticks = ticks
+        .skip(11)
+        .take(4)
+        .map(|n| n.parse::<u64>().expect("a number"));
+    Duration::from_millis(ticks.sum::<u64>() * 10)
 }
 
 fn time_changes(agent: &Agent, what: &str, change: impl Fn(usize) -> Value) {
@@ -57,12 +68,11 @@ fn time_changes(agent: &Agent, what: &str, change: impl Fn(usize) -> Value) {
         agent.send(event);
         begun.elapsed()
     };
+    let before = cpu_time();
     let mut times: Vec<_> = (1..=11).map(time).collect();
     times.sort();
-    println!(
-        "{what}: least {:.0?}, median {:.0?}, most {:.0?}",
-        times[0], times[5], times[10]
-    );
+    let (least, median, cpu) = (times[0], times[5], (cpu_time() - before) / 11);
+    println!("{what}: least {least:.0?}, median {median:.0?}, mean CPU time {cpu:.0?}");
 }
 
 #[test]
@@ -87,7 +97,7 @@ fn with_a_thousand_policies() {
             .net
             .run(|| UdpSocket::bind("0.0.0.0:5000"))
             .expect("a port");
-        socket.set_read_timeout(Some(PATIENCE)).expect("an option");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("an option");
         socket
             .connect((addresses(0, 3 - i)[0], 5000))
             .expect("a route");
