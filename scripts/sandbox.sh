@@ -79,6 +79,9 @@ mount_private_directories() {
     ln -s /run/host-lib/* "$own/lib"
     rm -f "$own"/lib/{cni,kubelet,xebec}
     mount -n --bind "$own/lib" /var/lib
+    # Those of another CNI provider.
+    mount -n -t tmpfs -o mode=755,X-mount.mkdir tmpfs /etc/cni
+    mount -n -t tmpfs -o mode=755,X-mount.mkdir tmpfs /opt/cni
     # Nobody listens there, so queries for outside names fail at once.
     echo "nameserver $NETWORK.2" >"$own/resolv.conf"
     [ -e "$resolv_conf" ] || : >"$resolv_conf"

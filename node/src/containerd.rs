@@ -21,7 +21,9 @@ mod supervisor;
 use std::path::{Path, PathBuf};
 
 pub(crate) use api::{Api, Snapshot};
-pub(crate) use config::{SHIM, cni_bin_dir, has_overlayfs, snapshotter};
+pub(crate) use config::{
+    PROVIDER_BIN_DIR, PROVIDER_CONF_DIR, SHIM, cni_bin_dir, has_overlayfs, snapshotter,
+};
 pub(crate) use ctr::ctr;
 pub(crate) use dir_watch::DirWatch;
 use health::{Check, Health};
@@ -108,6 +110,13 @@ pub(crate) struct Containerd {
 }
 
 impl Containerd {
+    /// The same with the CNI configuration and plugins of another provider.
+    pub(crate) fn with_cni_provider(mut self) -> Containerd {
+        self.paths.cni_conf_dir = PROVIDER_CONF_DIR.into();
+        self.paths.cni_bin_dir = Some(PROVIDER_BIN_DIR.into());
+        self
+    }
+
     /// Starts nothing. `agent_dir` is `DATA_DIR/agent`, and exists.
     pub(crate) fn new(agent_dir: &Path, health: &Health) -> Result<Containerd, ContainerdError> {
         let paths = config::Paths::new(agent_dir)?;
@@ -124,6 +133,10 @@ impl Containerd {
                 "install containerd's package again, or free some space; the former containerd keeps running",
             ),
         })
+    }
+
+    pub(crate) fn has_cni_provider(&self) -> bool {
+        self.paths.cni_bin_dir.is_some()
     }
 
     pub(crate) fn cri(&self) -> &Cri {

@@ -12,8 +12,8 @@ use crate::kuberuntime::{logs, sandbox_config};
 use crate::resources::cgroups::{Cgroups, Driver};
 use crate::volumes;
 
-/// The file with the address that the agent has put on the loopback device.
-const DNS_ADDRESS: &str = "cluster-dns";
+/// The files with the addresses that the agent has put on the loopback device.
+const DNS_ADDRESSES: [&str; 2] = ["cluster-dns", "cluster-dns-secondary"];
 /// The first release kept no such file.
 const DEFAULT_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 /// containerd's database, in which the ids of its pods and containers and the names of their network namespaces occur.
@@ -26,9 +26,11 @@ const UID_LENGTH: usize = 36;
 
 /// Saves what [`halt`] cannot find out by itself.
 pub(crate) fn save_dns_address(config: &AgentConfig) {
-    if let Some(address) = config.cluster_dns
-        && let Err(error) = std::fs::write(config.data_dir.join(DNS_ADDRESS), address.to_string())
-    {
+    // One of each family, and a file for each: version 0.2 reads the first.
+    let mut files = DNS_ADDRESSES.iter().zip(&config.cluster_dns);
+    if let Err(error) = files.try_for_each(|(file, address)| {
+        std::fs::write(config.data_dir.join(file), address.to_string())
+    }) {
         tracing::warn!(%error, "failed to save the cluster DNS address");
     }
 }
@@ -77,8 +79,11 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     }
     let cgroups = Cgroups::detect(Driver::Cgroupfs);
     pods(&agent).for_each(|uid| cgroups.remove_pod(&uid));
-    let saved = std::fs::read_to_string(agent.join(DNS_ADDRESS)).unwrap_or_default();
-    let removed = node_network::cleanup(saved.parse().unwrap_or(IpAddr::V4(DEFAULT_DNS_ADDRESS)));
+    let saved =
+        DNS_ADDRESSES.map(|file| std::fs::read_to_string(agent.join(file)).ok()?.parse().ok());
+    let first = saved[0].unwrap_or(IpAddr::V4(DEFAULT_DNS_ADDRESS));
+    let addresses: Vec<IpAddr> = [first].into_iter().chain(saved[1]).collect();
+    let removed = node_network::cleanup(&agent, &addresses);
     removed.await.map_err(io::Error::other)
 }
 

@@ -22,7 +22,6 @@ mod streams;
 mod tunnel;
 mod volumes;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,12 +69,7 @@ pub(crate) struct Listeners {
 /// The listening sockets; the certificates are checked before anything starts.
 pub(crate) async fn bind(config: &AgentConfig) -> Result<Listeners, AgentError> {
     tls::server_config(&config.serving_identity, &config.client_ca)?;
-    let unspecified: std::net::IpAddr = if config.node_ip.is_ipv6() {
-        [0u16; 8].into()
-    } else {
-        [0u8; 4].into()
-    };
-    let open = |port| connections::bind(SocketAddr::from((unspecified, port)));
+    let open = |port| connections::bind(connections::all_addresses(port));
     let bind_optional = async |port| match port {
         0 => Ok(None),
         port => open(port).await.map(Some),

@@ -40,6 +40,19 @@ impl Machine {
         name: &str,
         flags: &[String],
     ) -> Result<Self> {
+        let mut machine = Self::prepare(program, host, role, name, flags)?;
+        machine.spawn()?;
+        Ok(machine)
+    }
+
+    /// As [`Machine::start_program`], but nothing runs until [`Machine::spawn`].
+    pub fn prepare(
+        program: PathBuf,
+        host: Host,
+        role: &str,
+        name: &str,
+        flags: &[String],
+    ) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         provide_images(directory.path())?;
         let mut arguments = vec![
@@ -50,15 +63,13 @@ impl Machine {
             NO_DISK_EVICTION.to_owned(),
         ];
         arguments.extend(flags.iter().cloned());
-        let mut machine = Self {
+        Ok(Self {
             process: None,
             program,
             arguments,
             directory,
             host,
-        };
-        machine.spawn()?;
-        Ok(machine)
+        })
     }
 
     pub fn spawn(&mut self) -> Result<()> {

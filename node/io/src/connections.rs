@@ -3,7 +3,7 @@
 //! It must not know what is asked or who asks.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -21,6 +21,8 @@ use tower::ServiceExt;
 const MAX_CONNECTIONS: usize = 2048;
 /// The most connections from one address; further ones are closed. A master asks for its users from one.
 const MAX_CONNECTIONS_FROM_ONE: usize = 1024;
+/// How many connections may wait in the kernel.
+const BACKLOG: u32 = 1024;
 /// The longest head of a request, in bytes: a URL ends at 64 KiB, and has the command of an exec in it.
 const MAX_HEAD_BYTES: usize = 128 << 10;
 /// How long a peer may take to send a request's headers.
@@ -38,9 +40,29 @@ pub struct ListenError {
     source: std::io::Error,
 }
 
+/// A port on all addresses of both families, for [`bind`]; of IPv4 where the kernel has no IPv6.
+pub fn all_addresses(port: u16) -> SocketAddr {
+    match TcpSocket::new_v6() {
+        Ok(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
+        Err(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
+    }
+}
+
+/// `::` takes IPv4 too, whatever `net.ipv6.bindv6only` says.
+async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return TcpListener::bind(address).await;
+    }
+    let socket = TcpSocket::new_v6()?;
+    nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv6V6Only, &false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
 /// Binds a TCP listener.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
-    let bound = TcpListener::bind(address).await;
+    let bound = listen(address).await;
     bound.map_err(|source| ListenError { address, source })
 }
 
@@ -48,7 +70,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
 pub async fn bind_with_retry(address: SocketAddr, what: &str) -> TcpListener {
     let mut retry = FIRST_RETRY;
     loop {
-        match TcpListener::bind(address).await {
+        match listen(address).await {
             Ok(listener) => return listener,
             Err(error) if retry == FIRST_RETRY => {
                 tracing::warn!(%address, %error, "failed to listen for {what}; retrying");
@@ -95,7 +117,7 @@ pub async fn accept<F>(
                 continue;
             }
         };
-        let Some(peer) = peers.enter(address.ip()) else {
+        let Some(peer) = peers.enter(address.ip().to_canonical()) else {
             tracing::info!(%address, "closed a connection: too many from this address");
             continue;
         };

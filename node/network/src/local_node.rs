@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 
@@ -11,39 +12,97 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "node.json";
 /// The zone that a node is in.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// Keeps load balancers away from a node.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The cluster autoscaler marks nodes with it that it is about to remove.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
 /// The part of the node's object that others decide.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[serde(from = "Stored", into = "Stored")]
 pub struct LocalNode {
-    /// The node's share of pod addresses, once it has one.
-    pub pod_cidr: Option<String>,
+    /// The node's shares of pod addresses, once it has them: one of each family, the primary first.
+    pub pod_cidrs: Vec<IpNet>,
     /// Empty if it is in none.
     pub zone: String,
     /// Whether load balancers may send new connections here.
     pub eligible: bool,
+    /// Whether it is labelled not to announce the addresses of load balancers.
+    pub excluded: bool,
 }
 
 impl Default for LocalNode {
     fn default() -> LocalNode {
         LocalNode {
-            pod_cidr: None,
+            pod_cidrs: Vec::new(),
             zone: String::new(),
             eligible: true,
+            excluded: false,
         }
     }
 }
 
+/// The file. Version 0.2 writes and reads `podCidr` alone.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Stored {
+    pod_cidr: Option<String>,
+    pod_cidrs: Vec<String>,
+    zone: String,
+    eligible: Option<bool>,
+    excluded: bool,
+}
+
+impl From<Stored> for LocalNode {
+    fn from(stored: Stored) -> LocalNode {
+        LocalNode {
+            pod_cidrs: pod_cidrs(&stored.pod_cidrs, &stored.pod_cidr),
+            zone: stored.zone,
+            excluded: stored.excluded,
+            eligible: stored.eligible.unwrap_or(true),
+        }
+    }
+}
+
+impl From<LocalNode> for Stored {
+    fn from(node: LocalNode) -> Stored {
+        Stored {
+            pod_cidr: node.pod_cidrs.first().map(IpNet::to_string),
+            pod_cidrs: node.pod_cidrs.iter().map(IpNet::to_string).collect(),
+            zone: node.zone,
+            excluded: node.excluded,
+            eligible: Some(node.eligible),
+        }
+    }
+}
+
+/// The list, or else the single one.
+fn pod_cidrs(list: &[String], single: &Option<String>) -> Vec<IpNet> {
+    let texts = if list.is_empty() {
+        single.as_slice()
+    } else {
+        list
+    };
+    texts.iter().filter_map(|text| text.parse().ok()).collect()
+}
+
 impl LocalNode {
+    /// The podCIDRs with commas between, as the container runtime takes them.
+    pub fn pod_cidr_text(&self) -> Option<String> {
+        let texts: Vec<_> = self.pod_cidrs.iter().map(IpNet::to_string).collect();
+        (!texts.is_empty()).then(|| texts.join(","))
+    }
+
     fn of(node: &Node) -> LocalNode {
         let (metadata, spec) = (&node.metadata, node.spec.as_ref());
         let zone = metadata.labels.as_ref().and_then(|l| l.get(ZONE_LABEL));
         let mut taints = spec.and_then(|s| s.taints.as_ref()).into_iter().flatten();
         LocalNode {
-            pod_cidr: spec.and_then(|s| s.pod_cidr.clone()),
+            pod_cidrs: spec.map_or_else(Vec::new, |s| {
+                pod_cidrs(s.pod_cidrs.as_deref().unwrap_or_default(), &s.pod_cidr)
+            }),
             zone: zone.cloned().unwrap_or_default(),
+            excluded: metadata.labels.iter().any(|l| l.contains_key(EXCLUDED)),
             eligible: metadata.deletion_timestamp.is_none()
                 && !taints.any(|t| t.key == TO_BE_DELETED),
         }
@@ -52,7 +111,9 @@ impl LocalNode {
     /// The range stays until there is another one: pods have addresses from it.
     pub fn updated(&self, node: &Node) -> LocalNode {
         let mut now = LocalNode::of(node);
-        now.pod_cidr = now.pod_cidr.or_else(|| self.pod_cidr.clone());
+        if now.pod_cidrs.is_empty() {
+            now.pod_cidrs.clone_from(&self.pod_cidrs);
+        }
         now
     }
 
@@ -92,7 +153,7 @@ mod tests {
         let again = LocalNode::load(directory.path());
         assert_eq!(again.updated(&node(None)), first);
         let moved = again.updated(&node(Some("10.42.2.0/24")));
-        assert_eq!(moved.pod_cidr.as_deref(), Some("10.42.2.0/24"));
+        assert_eq!(moved.pod_cidr_text().as_deref(), Some("10.42.2.0/24"));
     }
 
     #[test]
@@ -106,13 +167,26 @@ mod tests {
             "spec": {"podCIDR": "10.42.1.0/24", "taints": [{"key": "other", "effect": "NoSchedule"}]},
         });
         let expect = LocalNode {
-            pod_cidr: Some("10.42.1.0/24".into()),
+            pod_cidrs: vec!["10.42.1.0/24".parse().unwrap()],
             zone: "north".into(),
             eligible: true,
+            excluded: false,
         };
         assert_eq!(own(node), expect);
         let taints = json!([{"key": TO_BE_DELETED, "effect": "NoSchedule"}]);
         assert!(!own(json!({"metadata": {}, "spec": {"taints": taints}})).eligible);
         assert_eq!(own(json!({"metadata": {}})), LocalNode::default());
+    }
+
+    #[test]
+    fn the_file_is_shared_with_versions_that_know_one_range() {
+        let old = json!({"podCidr": "10.42.1.0/24", "zone": "north", "eligible": false});
+        let mut node: LocalNode = serde_json::from_value(old).unwrap();
+        assert_eq!(node.pod_cidr_text().as_deref(), Some("10.42.1.0/24"));
+        assert!(!node.eligible);
+        node.pod_cidrs.push("fd42:0:0:1::/64".parse().unwrap());
+        let new = serde_json::to_value(&node).unwrap();
+        assert_eq!(new["podCidr"], "10.42.1.0/24");
+        assert_eq!(serde_json::from_value::<LocalNode>(new).unwrap(), node);
     }
 }

@@ -7,7 +7,12 @@
 mod bridge;
 mod cleanup;
 mod cni;
+mod dns_addresses;
 mod firewall;
+mod firewalld;
+#[cfg(test)]
+mod kernel_tests;
+mod plan;
 mod reconcile;
 mod rules;
 mod sysctls;
@@ -19,7 +24,7 @@ pub(crate) use cleanup::remove;
 use ipnet::IpNet;
 #[cfg(any(test, feature = "testbed"))]
 pub use reconcile::configure;
-pub(crate) use reconcile::{run, run_dns_address_only};
+pub(crate) use reconcile::{run, run_without_bridge};
 
 /// Where the runtime's CNI library records the devices of each sandbox.
 pub const CNI_RESULTS: &str = "/var/lib/cni/results";
@@ -32,14 +37,16 @@ pub(crate) const BRIDGE: &str = "xebec0";
 pub struct NetworkConfig {
     /// `DATA_DIR/agent`: containerd reads its CNI configuration from `etc/cni/net.d` below it.
     pub agent_dir: PathBuf,
-    /// `Node.spec.podCIDR`: the addresses of this node's pods.
-    pub pod_cidr: IpNet,
+    /// `Node.spec.podCIDRs`: the addresses of this node's pods.
+    pub pod_cidrs: Vec<IpNet>,
     /// The addresses of all pods: traffic inside is never masqueraded.
-    pub cluster_cidr: IpNet,
+    pub cluster_cidrs: Vec<IpNet>,
     /// The addresses of Services.
-    pub service_cidr: IpNet,
-    /// The address of the cluster DNS, which every node carries itself.
-    pub cluster_dns: IpAddr,
+    pub service_cidrs: Vec<IpNet>,
+    /// The addresses of the cluster DNS.
+    pub cluster_dns: Vec<IpAddr>,
+    /// Whether the node serves the cluster DNS, and so carries its addresses.
+    pub dns: bool,
     /// [`CNI_RESULTS`], but in tests.
     pub cni_results: PathBuf,
 }

@@ -120,7 +120,7 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
     let (runtime, machine) = (&agent.runtime, &agent.machine);
     let (cpu_millis, memory_bytes, disk_bytes) =
         allocatable(machine, &config.reserve, &config.eviction_hard);
-    let host_ips = vec![config.node_ip.to_string()];
+    let host_ips: Vec<_> = config.node_ips.iter().map(ToString::to_string).collect();
     let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let (volumes, local_volumes) = open_volumes(agent).await?;
     let capacity = Amount {
@@ -152,7 +152,7 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
         sources: SourceCache::new(client, agent.services.clone()),
         cgroups,
         dns: ClusterDns {
-            server: config.cluster_dns.map(|ip| ip.to_string()),
+            servers: config.cluster_dns.iter().map(ToString::to_string).collect(),
             domain: config.cluster_domain.clone(),
             host: String::new(),
         },
@@ -168,6 +168,7 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
             ephemeral_storage_bytes: signed(disk_bytes),
         },
         host_ports: agent.host_ports.clone(),
+        policy_gate: agent.policy_gate.clone(),
         tunnel_targets: TunnelTargets::default(),
         self_fence: agent.contact.clone(),
     })

@@ -18,6 +18,10 @@ const SOCKET_PATH_LIMIT: usize = 107;
 const CAP_SYS_RESOURCE: u32 = 24;
 /// Where the reference CNI plugins are looked for: Debian's path first, then upstream's.
 const CNI_BIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+/// Where other CNI providers put their configuration.
+pub(crate) const PROVIDER_CONF_DIR: &str = "/etc/cni/net.d";
+/// Where they put their plugins.
+pub(crate) const PROVIDER_BIN_DIR: &str = "/opt/cni/bin";
 /// Plugins of containerd that a CRI node has no use for; each costs memory or start time.
 const DISABLED_PLUGINS: [&str; 7] = [
     "io.containerd.internal.v1.opt",
@@ -39,6 +43,8 @@ pub(super) struct Paths {
     pub(super) socket: PathBuf,
     pub(super) log: PathBuf,
     pub(super) cni_conf_dir: PathBuf,
+    /// None: wherever the reference plugins are installed.
+    pub(super) cni_bin_dir: Option<PathBuf>,
 }
 
 impl Paths {
@@ -55,6 +61,7 @@ impl Paths {
             socket: base.join("containerd.sock"),
             log: base.join("containerd.log"),
             cni_conf_dir: node_network::cni_conf_dir(&agent),
+            cni_bin_dir: None,
         };
         let longest = format!("{}.ttrpc", paths.socket.display());
         if longest.len() > SOCKET_PATH_LIMIT {
@@ -85,16 +92,18 @@ pub(super) struct MachineFacts {
 }
 
 /// Looks for containerd, runc and the CNI plugins, and at what this process may do.
-pub(super) fn machine_facts() -> Result<MachineFacts, ContainerdError> {
+pub(super) fn machine_facts(paths: &Paths) -> Result<MachineFacts, ContainerdError> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     Ok(MachineFacts {
         containerd: installed("containerd", "containerd")?,
         shim: installed(SHIM, "containerd")?,
         runc: installed("runc", "runc")?,
-        cni_bin_dir: cni_bin_dir().ok_or(ContainerdError::NotInstalled {
-            program: "the CNI plugin bridge",
-            package: "containernetworking-plugins",
-        })?,
+        cni_bin_dir: paths.cni_bin_dir.clone().or_else(cni_bin_dir).ok_or(
+            ContainerdError::NotInstalled {
+                program: "the CNI plugin bridge",
+                package: "containernetworking-plugins",
+            },
+        )?,
         may_lower_oom_score: has_capability(&status, CAP_SYS_RESOURCE),
         snapshotter: snapshotter(),
     })

@@ -33,12 +33,8 @@ fn script() -> PathBuf {
 
 fn network_config(agent_dir: &Path) -> NetworkConfig {
     NetworkConfig {
-        agent_dir: agent_dir.to_owned(),
-        pod_cidr: "10.42.0.0/24".parse().expect("network"),
-        cluster_cidr: "10.42.0.0/16".parse().expect("network"),
-        service_cidr: "10.43.0.0/16".parse().expect("network"),
-        cluster_dns: "10.43.0.10".parse().expect("address"),
         cni_results: node_network::CNI_RESULTS.into(),
+        ..testbed::network(agent_dir, &["10.42.0.0/24"])
     }
 }
 
@@ -216,7 +212,8 @@ struct Agent {
 impl Agent {
     async fn start(dir: &Path) -> Agent {
         let (health, tasks, stop) = Default::default();
-        let runtime = Runtime::own(dir, &health).expect("a short path");
+        let runtime =
+            Runtime::own(dir, node_network::Backend::Auto, &health).expect("a short path");
         runtime.spawn_tasks(&tasks, &stop);
         let ready = tokio::time::timeout(WAIT_TIMEOUT, runtime.ready()).await;
         assert!(ready.is_ok(), "{:?}", health.problems());

@@ -130,7 +130,7 @@ impl Containerd {
         &self,
         plugins: Plugins,
     ) -> Result<(Process, Fingerprint), ContainerdError> {
-        let (paths, facts) = (&self.paths, machine_facts()?);
+        let (paths, facts) = (&self.paths, machine_facts(&self.paths)?);
         if self.reserve.disk_is_full() {
             self.reserve.release_piece();
         }
@@ -208,7 +208,7 @@ impl Containerd {
         running: &Fingerprint,
         last: &mut Option<Fingerprint>,
     ) -> Result<Option<String>, ContainerdError> {
-        let facts = machine_facts()?;
+        let facts = machine_facts(&self.paths)?;
         let desired = self.desired(&facts);
         let is_settled = last.replace(desired.clone()).is_none_or(|l| l == desired);
         let changes = desired.changes_since(running).join(", ");

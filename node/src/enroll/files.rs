@@ -63,7 +63,7 @@ impl Certificate {
         self.node_name() == config.node_name
             && (purpose == Purpose::Client
                 || (self.names.contains(&config.node_name)
-                    && self.addresses.contains(&config.node_ip)))
+                    && config.addresses().all(|ip| self.addresses.contains(&ip))))
     }
 }
 
@@ -317,6 +317,7 @@ mod tests {
             token: None,
             node_name: "n1".into(),
             node_ip: [192, 0, 2, 1].into(),
+            further_ips: vec![[0xfd00, 0, 0, 0, 0, 0, 0, 1].into()],
             agent_dir: directory.path().to_owned(),
             health: health::Health::default(),
         };

@@ -36,7 +36,7 @@ pub(super) enum Purpose {
 pub(super) struct Subject {
     purpose: Purpose,
     node_name: String,
-    node_ip: IpAddr,
+    addresses: Vec<IpAddr>,
     /// Where the node key is.
     agent_dir: PathBuf,
 }
@@ -56,7 +56,7 @@ impl Subject {
         Self {
             purpose,
             node_name: config.node_name.clone(),
-            node_ip: config.node_ip,
+            addresses: config.addresses().collect(),
             agent_dir: config.agent_dir.clone(),
         }
     }
@@ -73,8 +73,11 @@ impl Subject {
         );
         if self.purpose == Purpose::Serving {
             let name = self.node_name.clone().try_into().map_err(failed)?;
-            params.subject_alt_names =
-                vec![SanType::DnsName(name), SanType::IpAddress(self.node_ip)];
+            let addresses = self.addresses.iter().copied().map(SanType::IpAddress);
+            params.subject_alt_names = [SanType::DnsName(name)]
+                .into_iter()
+                .chain(addresses)
+                .collect();
         }
         Ok(params)
     }

@@ -24,8 +24,8 @@ const RESULTS: &str = "/var/lib/cni/results";
 
 /// The sandbox's id for each leased address; empty if the file is.
 type Leases = BTreeMap<IpAddr, String>;
-/// Every sandbox by its id, with its address if it is ready and has one.
-type Sandboxes = HashMap<String, Option<IpAddr>>;
+/// Every sandbox by its id, with its addresses if it is ready.
+type Sandboxes = HashMap<String, Vec<IpAddr>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Repair {
@@ -64,8 +64,10 @@ pub(crate) async fn reconcile(agent_dir: PathBuf, cri: Cri) {
 fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
     let mut found = BTreeSet::new();
     let mut in_use = BTreeSet::new();
-    for (sandbox, address) in sandboxes {
-        let Some(address) = *address else { continue };
+    let held = sandboxes
+        .iter()
+        .flat_map(|(id, addresses)| addresses.iter().map(move |address| (id, *address)));
+    for (sandbox, address) in held {
         in_use.insert(address);
         if leases.get(&address) != Some(sandbox) {
             let sandbox = sandbox.clone();
@@ -89,18 +91,25 @@ async fn list_sandboxes_with_ips(
     let mut sandboxes = Sandboxes::new();
     for sandbox in cri.list_sandboxes(&[]).await? {
         let is_ready = sandbox.state() == PodSandboxState::SandboxReady;
-        let address = match cached.get(&sandbox.id) {
-            Some(address) => address.filter(|_| is_ready),
+        let addresses = match cached.get(&sandbox.id) {
+            Some(addresses) if is_ready => addresses.clone(),
+            Some(_) => Vec::new(),
             None if is_ready => {
                 let status = cri.sandbox_status(&sandbox.id).await?;
-                status.and_then(|status| status.network?.ip.parse().ok())
+                let network = status.and_then(|status| status.network).unwrap_or_default();
+                let further = network.additional_ips.into_iter().map(|further| further.ip);
+                [network.ip]
+                    .into_iter()
+                    .chain(further)
+                    .filter_map(|ip| ip.parse().ok())
+                    .collect()
             }
             None => {
                 remove_torn_results(&sandbox);
-                None
+                Vec::new()
             }
         };
-        sandboxes.insert(sandbox.id, address);
+        sandboxes.insert(sandbox.id, addresses);
     }
     Ok(sandboxes)
 }
@@ -160,10 +169,10 @@ mod tests {
         let address = |last: u8| IpAddr::from([10, 42, 0, last]);
         let dir = tempfile::tempdir().expect("a directory");
         let sandboxes = Sandboxes::from([
-            ("runs".to_owned(), Some(address(2))),
-            ("lost-its-lease".to_owned(), Some(address(3))),
-            ("has-an-empty-lease".to_owned(), Some(address(4))),
-            ("not-stopped-yet".to_owned(), None),
+            ("runs".to_owned(), vec![address(2)]),
+            ("lost-its-lease".to_owned(), vec![address(3), address(9)]),
+            ("has-an-empty-lease".to_owned(), vec![address(4)]),
+            ("not-stopped-yet".to_owned(), Vec::new()),
         ]);
         for (name, text) in [
             ("10.42.0.2", "runs\r\neth0"),
@@ -184,6 +193,7 @@ mod tests {
             (3, "lost-its-lease"),
             (4, "has-an-empty-lease"),
             (5, "not-stopped-yet"),
+            (9, "lost-its-lease"),
         ];
         let expected = Leases::from(expected.map(|(last, id)| (address(last), id.to_owned())));
         assert_eq!(read(dir.path()), expected);

@@ -33,7 +33,7 @@ impl Runtime {
     /// Starts nothing yet.
     pub(crate) fn new(config: &AgentConfig) -> Result<Runtime, AgentError> {
         match &config.container_runtime_endpoint {
-            None => Runtime::own(&config.data_dir, &config.health),
+            None => Runtime::own(&config.data_dir, config.backend, &config.health),
             Some(endpoint) => Ok(Runtime {
                 cri: Cri::new(endpoint),
                 own: None,
@@ -43,11 +43,19 @@ impl Runtime {
     }
 
     /// A containerd that the agent runs itself, below `agent_dir`.
-    pub(crate) fn own(agent_dir: &std::path::Path, health: &Health) -> Result<Runtime, AgentError> {
+    pub(crate) fn own(
+        agent_dir: &std::path::Path,
+        backend: node_network::Backend,
+        health: &Health,
+    ) -> Result<Runtime, AgentError> {
         let containerd = Containerd::new(agent_dir, health).map_err(|e| AgentError::Runtime {
             endpoint: "containerd".into(),
             source: e.into(),
         })?;
+        let containerd = match backend {
+            node_network::Backend::None => containerd.with_cni_provider(),
+            _ => containerd,
+        };
         let images = ImagesConfig {
             agent_dir: agent_dir.to_owned(),
             containerd: containerd.socket().to_owned(),
@@ -75,14 +83,17 @@ impl Runtime {
             });
             return;
         };
+        let has_own_leases = !containerd.has_cni_provider();
         self.spawn(tasks, stop, "containerd-supervisor", move |_| {
             let containerd = containerd.clone();
             async move { containerd.run().await }
         });
         let agent_dir = images.agent_dir.clone();
-        self.spawn(tasks, stop, "address-leases", move |cri| {
-            address_leases::reconcile(agent_dir.clone(), cri)
-        });
+        if has_own_leases {
+            self.spawn(tasks, stop, "address-leases", move |cri| {
+                address_leases::reconcile(agent_dir.clone(), cri)
+            });
+        }
         let fix = "check that the disk has free space, and that containerd's ctr is installed";
         let check = self.health.check("runtime-images", fix);
         self.spawn(tasks, stop, "image-import", move |cri| {

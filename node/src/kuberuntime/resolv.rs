@@ -17,7 +17,7 @@ const MAX_HOSTNAME: usize = 63;
 /// What DNS is on this cluster and this node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClusterDns {
-    pub(crate) server: Option<String>,
+    pub(crate) servers: Vec<String>,
     pub(crate) domain: String,
     /// The node's `resolv.conf`.
     pub(crate) host: String,
@@ -53,17 +53,14 @@ pub(crate) fn dns_config(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
-    let mut config = match (
-        policy,
-        cluster_first.then_some(dns.server.as_ref()).flatten(),
-    ) {
-        ("None", _) => DnsConfig::default(),
-        (_, Some(server)) => {
+    let mut config = match policy {
+        "None" => DnsConfig::default(),
+        _ if cluster_first && !dns.servers.is_empty() => {
             let own = format!("{}.svc.{}", spec::namespace(pod), dns.domain);
             let mut searches = vec![own, format!("svc.{}", dns.domain), dns.domain.clone()];
             searches.extend(host.searches.into_iter().filter(|s| s != "."));
             DnsConfig {
-                servers: vec![server.clone()],
+                servers: dns.servers.clone(),
                 searches,
                 options: vec!["ndots:5".into()],
             }
@@ -171,7 +168,7 @@ mod tests {
     fn policies() {
         let host = "nameserver 9.9.9.9\nsearch lan\noptions edns0\n".to_string();
         let dns = ClusterDns {
-            server: Some("10.43.0.10".into()),
+            servers: vec!["10.43.0.10".into(), "fd43::a".into()],
             domain: "cluster.local".into(),
             host,
         };
@@ -182,7 +179,7 @@ mod tests {
                 expect
             );
         };
-        let cluster = r#"["10.43.0.10"] ["n.svc.cluster.local", "svc.cluster.local", "cluster.local", "lan"] ["ndots:5"]"#;
+        let cluster = r#"["10.43.0.10", "fd43::a"] ["n.svc.cluster.local", "svc.cluster.local", "cluster.local", "lan"] ["ndots:5"]"#;
         check(json!({"containers": []}), cluster);
         check(
             json!({"containers": [], "hostNetwork": true}),

@@ -18,6 +18,7 @@ use super::disk::shortage;
 use super::eviction::{EvictionHard, Resource};
 use super::machine::{Free, Machine, allocatable};
 use crate::config::AgentConfig;
+use crate::containerd::{PROVIDER_BIN_DIR, PROVIDER_CONF_DIR};
 use crate::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
 
 /// The version that the node reports: the Kubernetes that it behaves as, and which agent it is.
@@ -114,10 +115,6 @@ pub(super) fn status(
     now: Timestamp,
 ) -> NodeStatus {
     let (millis, memory, disk) = allocatable(machine, &config.reserve, &config.eviction_hard);
-    let address = |kind: &str, address: String| NodeAddress {
-        type_: kind.into(),
-        address,
-    };
     NodeStatus {
         capacity: Some(quantities(
             machine,
@@ -127,14 +124,11 @@ pub(super) fn status(
             machine.disk_bytes,
         )),
         allocatable: Some(quantities(machine, config.max_pods, millis, memory, disk)),
-        addresses: Some(vec![
-            address("InternalIP", config.node_ip.to_string()),
-            address("Hostname", config.node_name.clone()),
-        ]),
+        addresses: Some(addresses(config)),
         conditions: Some(conditions(
             &config.eviction_hard,
             free,
-            runtime,
+            &with_cni_hint(config, runtime),
             previous,
             now,
         )),
@@ -154,6 +148,39 @@ pub(super) fn status(
         runtime_handlers: handlers(&runtime.runtime_features),
         ..Default::default()
     }
+}
+
+fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
+    let internal = config
+        .node_ips
+        .iter()
+        .map(|ip| ("InternalIP", ip.to_string()));
+    let external = config
+        .node_external_ips
+        .iter()
+        .map(|ip| ("ExternalIP", ip.to_string()));
+    let all = internal
+        .chain(external)
+        .chain([("Hostname", config.node_name.clone())]);
+    let address = |(kind, address): (&str, String)| NodeAddress {
+        type_: kind.into(),
+        address,
+    };
+    all.map(address).collect()
+}
+
+/// Where another provider makes the pod network, the runtime's own words do not say what is missing.
+fn with_cni_hint(config: &AgentConfig, runtime: &RuntimeView) -> RuntimeView {
+    let mut runtime = runtime.clone();
+    let is_network = |c: &&mut cri::RuntimeCondition| c.r#type == "NetworkReady" && !c.status;
+    if config.backend == node_network::Backend::None
+        && let Some(condition) = runtime.conditions.iter_mut().find(is_network)
+    {
+        condition.message += &format!(
+            " (--network-backend is none: install a CNI provider, with its configuration in {PROVIDER_CONF_DIR} and its plugins in {PROVIDER_BIN_DIR})"
+        );
+    }
+    runtime
 }
 
 /// What RuntimeClasses can name here; none if the runtime does not say.

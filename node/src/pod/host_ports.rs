@@ -71,12 +71,13 @@ fn host_ports(pod: &Pod, pod_ip: std::net::IpAddr) -> Vec<HostPort> {
     let ports = spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten());
     ports
         .filter_map(|port| {
+            let host_ip: Option<std::net::IpAddr> =
+                port.host_ip.as_deref().and_then(|ip| ip.parse().ok());
+            if host_ip.is_some_and(|ip| ip.is_ipv6() != pod_ip.is_ipv6()) {
+                return None;
+            }
             Some(HostPort {
-                host_ip: port
-                    .host_ip
-                    .as_deref()
-                    .and_then(|ip| ip.parse().ok())
-                    .filter(|ip: &std::net::IpAddr| !ip.is_unspecified()),
+                host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
                 host_port: u16::try_from(port.host_port?).ok().filter(|p| *p > 0)?,
                 protocol: match port.protocol.as_deref() {
                     Some("UDP") => Protocol::Udp,

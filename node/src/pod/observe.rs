@@ -24,6 +24,8 @@ const LOG_MESSAGE_LINES: usize = 80;
 pub(crate) struct Observer {
     cri: Cri,
     uid: String,
+    /// Whether the node's primary address is IPv6: a pod's is of the same family.
+    ipv6_first: bool,
     /// Dead containers, by id: they do not change.
     dead: HashMap<String, Container>,
     /// Sandboxes that were seen with an address, by id: the runtime forgets it when they stop.
@@ -33,10 +35,11 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    pub(crate) fn new(cri: Cri, uid: &str) -> Observer {
+    pub(crate) fn new(cri: Cri, uid: &str, ipv6_first: bool) -> Observer {
         Observer {
             cri,
             uid: uid.to_string(),
+            ipv6_first,
             dead: HashMap::new(),
             sandboxes: HashMap::new(),
             newest: HashMap::new(),
@@ -85,7 +88,7 @@ impl Observer {
             .and_then(|n| n.options);
         let network = status.network.unwrap_or_default();
         let further = network.additional_ips.into_iter().map(|p| p.ip);
-        let sandbox = Sandbox {
+        let mut sandbox = Sandbox {
             id: item.id.clone(),
             attempt: item.metadata.as_ref().map_or(0, |m| m.attempt),
             ready,
@@ -96,6 +99,9 @@ impl Observer {
                 .collect(),
             created_at: item.created_at,
         };
+        sandbox
+            .ips
+            .sort_by_key(|ip| ip.contains(':') != self.ipv6_first);
         if sandbox.host_network || !sandbox.ips.is_empty() {
             self.sandboxes.insert(item.id.clone(), sandbox.clone());
         }

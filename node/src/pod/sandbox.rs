@@ -147,7 +147,9 @@ impl Worker {
         isolation: &Isolation,
     ) -> cri::PodSandboxConfig {
         // The host may have moved to another network since the last pod.
-        let host = std::fs::read_to_string(node_network::host_resolv_conf()).unwrap_or_default();
+        let file = self.shared.config.resolv_conf.clone();
+        let host = std::fs::read_to_string(file.unwrap_or_else(node_network::host_resolv_conf))
+            .unwrap_or_default();
         let inputs = SandboxInputs {
             dns: &ClusterDns {
                 host,

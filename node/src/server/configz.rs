@@ -22,7 +22,9 @@ pub(super) async fn handle(State(context): State<Context>) -> Json<Value> {
     let shared = &context.shared;
     let node = shared.own_node.borrow().clone();
     let driver = shared.cgroups.driver();
-    Json(json!({"kubeletconfig": describe(&shared.config, driver, node.pod_cidr.as_deref())}))
+    Json(
+        json!({"kubeletconfig": describe(&shared.config, driver, node.pod_cidr_text().as_deref())}),
+    )
 }
 
 fn time(duration: Duration) -> String {

@@ -48,7 +48,7 @@ impl TunnelTargets {
 
     /// Whether a master may be connected with the address.
     pub(super) fn allows(&self, address: SocketAddr, config: &AgentConfig) -> bool {
-        let on_node = address.ip() == config.node_ip;
+        let on_node = config.node_ips.contains(&address.ip());
         if on_node && address.port() == config.kubelet_port {
             return true;
         }

@@ -8,6 +8,7 @@ use crate::machine::output;
 
 const BRIDGE: &str = "xebec0";
 const VXLAN_PORT: u16 = 8472;
+const PROBE_PORT: u16 = 8473;
 
 pub fn check(role: &Role) -> Vec<PreflightFailure> {
     let ruleset = output("nft", &["--json", "list", "ruleset"]).unwrap_or_default();
@@ -17,7 +18,9 @@ pub fn check(role: &Role) -> Vec<PreflightFailure> {
         .into_iter()
         .filter(|(flag, ..)| needed(flag));
     let mut ports: Vec<_> = ports.map(|(.., port)| (port, "tcp")).collect();
-    ports.extend(role.node().map(|_| (VXLAN_PORT, "udp")));
+    if role.node().is_some() {
+        ports.extend([(VXLAN_PORT, "udp"), (PROBE_PORT, "udp")]);
+    }
     let items = ruleset["nftables"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
@@ -55,13 +58,10 @@ fn check_chain(
     let chain_name = format!("{family} {table} {name}");
     let insert = |condition: String| format!("nft insert rule {chain_name} {condition} accept");
     let mut fixes = Vec::new();
-    // The agent adds its own rules to the chains of iptables, which Docker and ufw use.
+    // The agent adds its own rules to the chains of iptables, which Docker and ufw use, and to firewalld.
     let is_iptables = chain_name == format!("ip filter {}", hook.to_uppercase());
-    if runs_pods && !is_iptables && !names(BRIDGE) {
+    if runs_pods && !is_iptables && table != "firewalld" && !names(BRIDGE) {
         match (hook, table) {
-            ("forward", "firewalld") => fixes.push(format!(
-                "firewall-cmd --zone=trusted --add-interface={BRIDGE}"
-            )),
             ("forward", _) => fixes.extend(
                 [
                     format!("iifname {BRIDGE}"),
@@ -70,15 +70,14 @@ fn check_chain(
                 ]
                 .map(insert),
             ),
-            ("input", table) if table != "firewalld" => {
-                fixes.push(insert(format!("iifname {BRIDGE}")))
-            }
+            ("input", _) => fixes.push(insert(format!("iifname {BRIDGE}"))),
             _ => {}
         }
     }
     for (port, protocol) in ports
         .iter()
         .filter(|(port, _)| hook == "input" && !names(&port.to_string()))
+        .filter(|(port, _)| !is_iptables || *port != PROBE_PORT)
     {
         fixes.push(match table {
             "firewalld" => format!("firewall-cmd --add-port={port}/{protocol}"),
@@ -131,7 +130,7 @@ mod tests {
             ("ip filter INPUT input accept", &reject, "iptables -I INPUT -p tcp --dport 6443 -j ACCEPT"),
             ("ip6 filter INPUT input drop", &ufw, ""),
             ("inet firewalld filter_INPUT input accept", &reject, "firewall-cmd --add-port=6443/tcp"),
-            ("inet firewalld filter_FORWARD forward accept", &reject, "firewall-cmd --zone=trusted --add-interface=xebec0"),
+            ("inet firewalld filter_FORWARD forward accept", &reject, ""),
             ("inet own in input drop", &open, "nft insert rule inet own in iifname xebec0 accept"),
             ("inet own on forward accept", &open, ""),
         ];

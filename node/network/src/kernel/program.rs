@@ -15,7 +15,7 @@ const MAX_REASON_BYTES: usize = 600;
 const EXEC_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs a command with `input`. Says whether it took all of that, and how it ended.
-pub(super) async fn feed(
+pub(crate) async fn feed(
     command: &mut Command,
     input: &str,
 ) -> std::io::Result<(std::io::Result<()>, Output)> {
@@ -37,7 +37,7 @@ pub(super) async fn feed(
 }
 
 /// What a program complained of, in one line.
-pub(super) fn complaint(output: &Output) -> String {
+pub(crate) fn complaint(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
     let mut reason = text.trim().replace('\n', " ");
     truncate(&mut reason, MAX_REASON_BYTES);

@@ -1,70 +1,33 @@
-//! The pod bridge, the cluster DNS address and the route to Services, set over netlink.
+//! The pod bridge and the routes to Services, set over netlink.
 //!
-//! [`Plan`] decides names and addresses, and [`repairs`] compares it with what is there; both are pure. [`reconcile`] acts.
+//! [`repairs`] compares the plan with what is there, and is pure. [`reconcile`] acts.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 
-use ipnet::{IpNet, Ipv4Net};
-use rtnetlink::packet_route::route::{RouteProtocol, RouteScope};
+use ipnet::IpNet;
+use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::{Error, Handle, LinkBridge, LinkBridgePort, LinkUnspec, RouteMessageBuilder};
 
-use super::{BRIDGE, NetworkConfig, cni};
+use super::dns_addresses::LOOPBACK;
+use super::plan::Plan;
+use super::{BRIDGE, cni, sysctls};
 use crate::error::NetworkError;
-use crate::kernel::netlink::{Address, Link, Observed, addresses, step};
+use crate::family::IpFamily;
+use crate::kernel::netlink::{Address, Link, Observed, step};
 
-/// Ethernet's usual MTU in bytes, for a host without a default route.
+/// Ethernet's usual MTU in bytes, for a host without a link to other nodes.
 const DEFAULT_MTU: u32 = 1500;
-/// The index of `lo` in every network namespace.
-const LOOPBACK: u32 = 1;
+/// Below this MTU the kernel takes IPv6 off a device.
+const MIN_IPV6_MTU: u32 = 1280;
+/// The metric of the route that the kernel makes for an IPv6 address.
+const IPV6_SUBNET_METRIC: u32 = 256;
 /// How the CNI plugin's names for the host's end of a pod's link begin.
 const POD_DEVICE: &str = "veth";
 
-/// What this node's network looks like.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Plan {
-    pub(super) pod_cidr: Ipv4Net,
-    pub(super) cluster_cidr: IpNet,
-    pub(super) service_cidr: Ipv4Net,
-    pub(super) cluster_dns: Ipv4Addr,
-    /// The bridge's address: the pods' gateway.
-    pub(super) gateway: Ipv4Addr,
-    /// The bridge's own MAC address: fixed, so that it does not change with the pods that come and go.
-    pub(super) mac: [u8; 6],
-}
-
-impl Plan {
-    pub(super) fn new(config: &NetworkConfig) -> Result<Plan, NetworkError> {
-        let ipv4 = |net: IpNet| match net {
-            IpNet::V4(net) => Ok(net.trunc()),
-            IpNet::V6(_) => Err(NetworkError::NotIpv4(net)),
-        };
-        let pod_cidr = ipv4(config.pod_cidr)?;
-        if pod_cidr.prefix_len() > 30 {
-            return Err(NetworkError::TooSmall(config.pod_cidr));
-        }
-        let IpAddr::V4(cluster_dns) = config.cluster_dns else {
-            return Err(NetworkError::NotIpv4(IpNet::from(config.cluster_dns)));
-        };
-        let gateway = Ipv4Addr::from(u32::from(pod_cidr.network()) + 1);
-        let [a, b, c, d] = gateway.octets();
-        Ok(Plan {
-            pod_cidr,
-            cluster_cidr: config.cluster_cidr.trunc(),
-            service_cidr: ipv4(config.service_cidr)?,
-            cluster_dns,
-            gateway,
-            // 0x0a: locally administered, no multicast.
-            mac: [0x0a, 0x58, a, b, c, d],
-        })
-    }
-
-    /// The MAC address as text.
-    pub(super) fn mac_text(&self) -> String {
-        self.mac.map(|byte| format!("{byte:02x}")).join(":")
-    }
-}
+/// The MTU that suits pods, unless the link to other nodes is missing.
+pub(crate) type PodMtu<'a> = &'a (dyn Fn(&Observed) -> Option<u32> + Sync);
 
 /// One difference between the kernel and the plan, as the change that ends it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,26 +37,33 @@ enum Repair {
     Up(u32),
     RemoveAddress(Address),
     AddAddress(Address),
-    Route(Ipv4Net),
+    Route { to: IpNet, source: IpAddr },
     Attach(u32),
     Hairpin(u32),
 }
 
-/// Brings up the bridge with its addresses, routes and ports. Gives the MTU for pods, which is that of the default route's device,
-/// and stays `last_mtu` while there is none.
+/// Brings up the bridge with its addresses, routes and ports. Gives the MTU for pods, which stays `last_mtu` while `pod_mtu` knows
+/// none.
 pub(super) async fn reconcile(
     handle: &Handle,
     plan: &Plan,
     cni_results: &Path,
+    pod_mtu: PodMtu<'_>,
     last_mtu: Option<u32>,
 ) -> Result<u32, NetworkError> {
     let mut observed = Observed::read(handle).await?;
-    let mtu = observed.uplink().map(|link| link.mtu).or(last_mtu);
+    let mtu = pod_mtu(&observed).or(last_mtu);
     let mtu = mtu.or(observed.named(BRIDGE).map(|bridge| bridge.mtu));
-    let mtu = mtu.unwrap_or(DEFAULT_MTU);
+    let has_ipv6 = plan.subnet(IpFamily::V6).is_some();
+    let mtu = mtu
+        .unwrap_or(DEFAULT_MTU)
+        .max(if has_ipv6 { MIN_IPV6_MTU } else { 0 });
     if observed.named(BRIDGE).is_none() {
         tracing::info!(bridge = BRIDGE, "creating the pod bridge");
-        let bridge = LinkBridge::new(BRIDGE).address(plan.mac.to_vec()).mtu(mtu);
+        let bridge = LinkBridge::new(BRIDGE)
+            .address(plan.mac.to_vec())
+            .mtu(mtu)
+            .down();
         let created = handle.link().add(bridge.build()).execute().await;
         observed = Observed::read(handle).await?;
         // The CNI plugin may have been faster.
@@ -103,6 +73,10 @@ pub(super) async fn reconcile(
     }
     let missing = || step(format!("find {BRIDGE}"))(Error::RequestFailed);
     let bridge = observed.named(BRIDGE).ok_or_else(missing)?;
+    if has_ipv6 {
+        // Before it is up and has addresses.
+        sysctls::enable_ipv6_on_bridge()?;
+    }
     let is_loose = |link: &Link| link.bridge.is_none() && link.name.starts_with(POD_DEVICE);
     let recorded = match observed.links.iter().any(is_loose) {
         true => cni::recorded_devices(cni_results),
@@ -144,23 +118,28 @@ fn repairs(
     let down = devices.chain(observed.link(LOOPBACK)).filter(|l| !l.up);
     repairs.extend(down.map(|link| Repair::Up(link.index)));
 
-    let gateway = Address {
+    let gateways = plan.subnets.iter().map(|subnet| Address {
         device: bridge.index,
-        address: Ipv4Net::new_assert(plan.gateway, plan.pod_cidr.prefix_len()),
-    };
+        address: IpNet::new_assert(subnet.gateway, subnet.pod_cidr.prefix_len()),
+    });
+    let gateways: Vec<Address> = gateways.collect();
     // An address left from another podCIDR would stop the CNI plugin.
-    let stale = observed.addresses.iter().copied();
-    let stale = stale.filter(|found| found.device == bridge.index && *found != gateway);
+    let is_stale = |found: &Address| found.device == bridge.index && !gateways.contains(found);
+    let stale = observed.addresses.iter().copied().filter(is_stale);
     repairs.extend(stale.map(Repair::RemoveAddress));
-    let desired = [gateway].into_iter().chain(dns_address(plan.cluster_dns));
-    let missing = desired.filter(|desired| !observed.addresses.contains(desired));
-    repairs.extend(missing.map(Repair::AddAddress));
+    let missing = gateways
+        .iter()
+        .filter(|gateway| !observed.addresses.contains(gateway));
+    repairs.extend(missing.copied().map(Repair::AddAddress));
 
-    // The second makes Services reachable from a host without a default route, from an address that pods can answer to.
-    for to in [plan.pod_cidr, plan.service_cidr] {
-        let mut routes = observed.routes.iter();
-        if !routes.any(|route| route.to == to && route.device == Some(bridge.index)) {
-            repairs.push(Repair::Route(to));
+    for subnet in &plan.subnets {
+        // The second makes Services reachable from a host without a default route, from an address that pods can answer to.
+        for to in [subnet.pod_cidr].into_iter().chain(subnet.service_cidr) {
+            let mut routes = observed.routes.iter();
+            if !routes.any(|route| route.to == to && route.device == Some(bridge.index)) {
+                let source = subnet.gateway;
+                repairs.push(Repair::Route { to, source });
+            }
         }
     }
     for port in ports {
@@ -183,68 +162,41 @@ async fn apply(handle: &Handle, plan: &Plan, bridge: u32, repair: &Repair) -> Re
         }
         Repair::RemoveAddress(address) => return address.remove(handle).await,
         Repair::AddAddress(address) => return address.add(handle).await,
-        Repair::Route(to) => {
-            let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
-                .destination_prefix(to.network(), to.prefix_len())
-                .output_interface(bridge)
-                .scope(RouteScope::Link)
-                .pref_source(plan.gateway);
-            if to == plan.pod_cidr {
-                // As the kernel makes it for the address, so that it goes with the address.
-                route = route.protocol(RouteProtocol::Kernel);
-            }
-            return handle.route().add(route.build()).replace().execute().await;
+        Repair::Route { to, source } => {
+            let route = route(to, source, bridge).ok_or(Error::RequestFailed)?;
+            return handle.route().add(route).replace().execute().await;
         }
     };
     handle.link().set(change.build()).execute().await
 }
 
-/// On the loopback device: the CNI bridge plugin accepts no second address on the bridge, and a dummy device is not in
-/// every kernel.
-fn dns_address(ip: Ipv4Addr) -> Option<Address> {
-    (!ip.is_unspecified()).then(|| Address {
-        device: LOOPBACK,
-        address: ip.into(),
-    })
-}
-
-/// Adds the address of the cluster DNS, unless it is there.
-pub(super) async fn add_cluster_dns(handle: &Handle, ip: IpAddr) -> Result<(), NetworkError> {
-    if let IpAddr::V4(ip) = ip
-        && let Some(address) = dns_address(ip)
-        && !addresses(handle).await?.contains(&address)
-    {
-        let added = address.add(handle).await;
-        added.map_err(step(format!("add the cluster DNS address {ip} to lo")))?;
+fn route(to: IpNet, source: IpAddr, bridge: u32) -> Option<RouteMessage> {
+    let route =
+        RouteMessageBuilder::<IpAddr>::new().destination_prefix(to.network(), to.prefix_len());
+    let mut route = route
+        .ok()?
+        .pref_source(source)
+        .ok()?
+        .output_interface(bridge);
+    route = match source {
+        IpAddr::V4(_) => route.scope(RouteScope::Link),
+        IpAddr::V6(_) => route.priority(IPV6_SUBNET_METRIC),
+    };
+    if to.contains(&source) {
+        // As the kernel makes it for the address, so that it goes with the address.
+        route = route.protocol(RouteProtocol::Kernel);
     }
-    Ok(())
+    Some(route.build())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn plan(pod_cidr: &str) -> Result<Plan, NetworkError> {
-        Plan::new(&NetworkConfig {
-            agent_dir: "/agent".into(),
-            pod_cidr: pod_cidr.parse().expect("network"),
-            cluster_cidr: "10.42.0.0/16".parse().expect("network"),
-            service_cidr: "10.43.0.0/16".parse().expect("network"),
-            cluster_dns: "10.43.0.10".parse().expect("address"),
-            cni_results: "/results".into(),
-        })
-    }
-
-    #[test]
-    fn gateway_is_the_first_address() {
-        let plan = plan("10.42.3.0/24").expect("valid");
-        assert_eq!(plan.gateway.to_string(), "10.42.3.1");
-        assert_eq!(plan.mac_text(), "0a:58:0a:2a:03:01");
-    }
-
     #[test]
     fn only_what_differs_is_repaired_and_devices_of_others_are_left() {
-        let plan = plan("10.42.3.0/24").expect("valid");
+        let plan = crate::testbed::network("/agent".as_ref(), &["10.42.3.0/24"]);
+        let plan = Plan::new(&plan).expect("valid");
         let link = |index, name: &str, bridge: Option<u32>| Link {
             index,
             name: name.to_owned(),
@@ -259,18 +211,19 @@ mod tests {
             device,
             address: text.parse().expect("an address"),
         };
-        let route = |to| crate::kernel::netlink::Route {
-            to,
+        let route = |to: &str| crate::kernel::netlink::Route {
+            to: to.parse().expect("a network"),
             via: None,
             device: Some(2),
             protocol: RouteProtocol::Static,
             metric: 0,
+            mtu: None,
         };
         let bridge = link(2, BRIDGE, None);
         let mut observed = Observed {
             links: vec![link(3, "veth1", Some(2)), link(4, "veth-other", None)],
             addresses: vec![address(2, "10.42.3.1/24"), address(1, "10.43.0.10/32")],
-            routes: vec![route(plan.pod_cidr), route(plan.service_cidr)],
+            routes: vec![route("10.42.3.0/24"), route("10.43.0.0/16")],
         };
         let recorded = BTreeSet::from(["veth1".to_owned()]);
         let found = |mtu, observed: &Observed| repairs(&plan, mtu, &bridge, observed, &recorded);
@@ -282,14 +235,5 @@ mod tests {
             found(1500, &observed),
             [Repair::Attach(3), Repair::Hairpin(3)]
         );
-    }
-
-    #[test]
-    fn unusable_networks_are_refused() {
-        assert!(matches!(plan("fd00::/64"), Err(NetworkError::NotIpv4(_))));
-        assert!(matches!(
-            plan("10.42.0.0/31"),
-            Err(NetworkError::TooSmall(_))
-        ));
     }
 }

@@ -1,40 +1,53 @@
-//! Takes the pod network off a machine: rules, routes, devices and the DNS address.
+//! Takes the pod network off a machine: rules, routes, devices and the DNS addresses.
 
 use std::net::IpAddr;
+use std::path::Path;
 
-use futures::TryStreamExt;
+use rtnetlink::Handle;
 
-use super::{BRIDGE, firewall, rules};
+use super::{BRIDGE, cni, dns_addresses, firewall, firewalld, rules, sysctls};
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 use crate::kernel::netlink::{Observed, connect, step};
 use crate::routes;
 
 /// May be repeated.
-pub(crate) async fn remove(cluster_dns: IpAddr) -> Result<(), NetworkError> {
+pub(crate) async fn remove(agent_dir: &Path, cluster_dns: &[IpAddr]) -> Result<(), NetworkError> {
+    let handle = connect()?;
+    remove_network(&handle, agent_dir).await?;
+    dns_addresses::reconcile(&handle, cluster_dns, false).await
+}
+
+/// For a node whose pod network was turned off. Only once: afterwards the sysctls are another provider's.
+pub(super) async fn remove_if_left(agent_dir: &Path) -> Result<(), NetworkError> {
+    let path = cni::path(agent_dir);
+    if !path.exists() {
+        return Ok(());
+    }
+    remove_network(&connect()?, agent_dir).await?;
+    tracing::info!("removed the pod network, which is turned off");
+    std::fs::remove_file(&path).map_err(|source| NetworkError::File {
+        action: "cannot remove",
+        path,
+        source,
+    })
+}
+
+async fn remove_network(handle: &Handle, agent_dir: &Path) -> Result<(), NetworkError> {
     // Before the rule goes that keeps others from the loopback network.
-    super::sysctls::close_loopback()?;
+    sysctls::close_loopback()?;
     match rules::remove().await {
         Err(NetworkError::NotInstalled { .. }) => {}
         removed => removed?,
     }
-    firewall::remove().await?;
-    let handle = connect()?;
-    let observed = Observed::read(&handle).await?;
-    routes::remove_all(&handle, &observed).await;
-    for name in [BRIDGE, routes::TUNNEL] {
-        if let Some(device) = observed.named(name) {
-            let removed = handle.link().del(device.index).execute().await;
-            removed.map_err(step(format!("remove {name}")))?;
-        }
+    for family in [IpFamily::V4, IpFamily::V6] {
+        firewall::remove(family).await?;
     }
-    let found = handle.address().get().set_address_filter(cluster_dns);
-    let found = found
-        .set_prefix_length_filter(32)
-        .execute()
-        .try_collect::<Vec<_>>();
-    for address in found.await.map_err(step("read the addresses"))? {
-        let removed = handle.address().del(address).execute().await;
-        removed.map_err(step(format!("remove the address {cluster_dns}")))?;
+    firewalld::remove(agent_dir).await?;
+    routes::remove(handle).await?;
+    if let Some(bridge) = Observed::read(handle).await?.named(BRIDGE) {
+        let removed = handle.link().del(bridge.index).execute().await;
+        removed.map_err(step(format!("remove {BRIDGE}")))?;
     }
     Ok(())
 }

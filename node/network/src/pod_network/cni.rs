@@ -3,13 +3,14 @@
 //! It must not know the kernel's state.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::bridge::Plan;
+use super::plan::Plan;
 use super::{BRIDGE, cni_conf_dir};
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 
 /// Sorted first, in case other files are there.
 const FILE_NAME: &str = "10-xebec.conflist";
@@ -18,6 +19,14 @@ const NETWORK_NAME: &str = "xebec";
 
 /// The configuration as text. Host ports and masquerade are not CNI's business here: the node has its own rules.
 pub(super) fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> String {
+    let subnets = plan.subnets.iter();
+    let ranges = subnets
+        .clone()
+        .map(|s| json!([{"subnet": s.pod_cidr.to_string(), "gateway": s.gateway.to_string()}]));
+    let routes = subnets.map(|subnet| match subnet.family {
+        IpFamily::V4 => json!({"dst": "0.0.0.0/0"}),
+        IpFamily::V6 => json!({"dst": "::/0"}),
+    });
     let list = json!({
         "cniVersion": "0.4.0",
         "name": NETWORK_NAME,
@@ -32,18 +41,23 @@ pub(super) fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> String {
             "ipam": {
                 "type": "host-local",
                 "dataDir": agent_dir.join("cni"),
-                "ranges": [[{ "subnet": plan.pod_cidr.to_string(), "gateway": plan.gateway.to_string() }]],
-                "routes": [{ "dst": "0.0.0.0/0" }],
+                "ranges": ranges.collect::<Value>(),
+                "routes": routes.collect::<Value>(),
             },
         }],
     });
     format!("{list:#}\n")
 }
 
+/// The configuration's file.
+pub(super) fn path(agent_dir: &Path) -> PathBuf {
+    cni_conf_dir(agent_dir).join(FILE_NAME)
+}
+
 /// Writes the file if it is not there already as it should be.
 pub(super) fn write(plan: &Plan, agent_dir: &Path, mtu: u32) -> Result<(), NetworkError> {
     let dir = cni_conf_dir(agent_dir);
-    let path = dir.join(FILE_NAME);
+    let path = path(agent_dir);
     let text = render(plan, agent_dir, mtu);
     if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());

@@ -3,9 +3,14 @@
 //! What our own tables accept can still be dropped in another's: there the pods' traffic must be accepted too. Our rules come last, so
 //! that those of the host's owner keep the first say. It must not know Services.
 
-use super::bridge::Plan;
+use ipnet::IpNet;
+
+use super::BRIDGE;
+use super::plan::Subnet;
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 use crate::kernel::iptables::{self, RulePosition, Saved};
+use crate::routes::PROBE_PORT;
 
 /// From the host's chains to ours: table, chain, rule.
 const JUMPS: [[&str; 3]; 2] = [
@@ -22,8 +27,8 @@ const JUMPS: [[&str; 3]; 2] = [
 ];
 
 /// Our chains of the table `filter`.
-fn chains(plan: &Plan) -> [(&'static str, Vec<String>); 2] {
-    let (pods, dns) = (plan.cluster_cidr, plan.cluster_dns);
+fn chains(subnet: &Subnet) -> [(&'static str, Vec<String>); 2] {
+    let pods = subnet.cluster_cidr;
     let forward = vec![
         format!("-s {pods} -j ACCEPT"),
         format!("-d {pods} -j ACCEPT"),
@@ -31,28 +36,44 @@ fn chains(plan: &Plan) -> [(&'static str, Vec<String>); 2] {
         "-m mark --mark 0x4000/0x4000 -j ACCEPT".to_owned(),
         "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
     ];
-    let input = vec![format!("-s {pods} -d {dns} -j ACCEPT")];
+    let dns = subnet
+        .cluster_dns
+        .map(|dns| format!("-s {pods} -d {} -j ACCEPT", IpNet::from(dns)));
+    let mut input = Vec::from_iter(dns);
+    // Nodes probe each other between their bridges' addresses.
+    input.push(format!(
+        "-s {pods} -d {pods} -p udp -m udp --dport {PROBE_PORT} -j ACCEPT"
+    ));
+    if subnet.family == IpFamily::V6 {
+        // Unlike ARP, neighbour solicitations and advertisements pass the firewall.
+        let accept =
+            |kind| format!("-i {BRIDGE} -p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j ACCEPT");
+        input.extend([135, 136].map(accept));
+    }
     [("XEBEC-FORWARD", forward), ("XEBEC-INPUT", input)]
 }
 
 /// Accepts pod traffic where the host has iptables; without it nobody else's rules are there. A failure counts only where the host
 /// drops packets.
-pub(super) async fn reconcile(plan: &Plan) -> Result<(), NetworkError> {
-    if !iptables::is_installed() {
+pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
+    if !iptables::is_installed(subnet.family) {
         return Ok(());
     }
-    let text = iptables::save_table("filter").await.unwrap_or_default();
+    let text = iptables::save_table(subnet.family, "filter")
+        .await
+        .unwrap_or_default();
     let saved = Saved::parse(&text);
-    let is_whole = |(chain, rules): &(&str, Vec<String>)| saved.matches("filter", chain, rules);
-    let input = format!(
-        "-s {} -d {}/32 -j ACCEPT",
-        plan.cluster_cidr, plan.cluster_dns
-    );
-    let is_ours = saved.has(["filter", "XEBEC-INPUT", &input]);
-    if is_ours && chains(plan).iter().all(is_whole) && JUMPS.iter().all(|jump| saved.has(*jump)) {
+    // The first rule of each chain has the addresses, as iptables shows them.
+    let is_whole = |(chain, rules): &(&str, Vec<String>)| {
+        saved.matches("filter", chain, rules)
+            && rules
+                .first()
+                .is_none_or(|rule| saved.has(["filter", chain, rule]))
+    };
+    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| saved.has(*jump)) {
         return Ok(());
     }
-    match apply(plan).await {
+    match apply(subnet).await {
         Ok(()) => tracing::info!("added the rules for pods to the host's firewall"),
         Err(error) if text.contains(" DROP") || text.contains(" REJECT") => return Err(error),
         Err(error) => {
@@ -62,28 +83,28 @@ pub(super) async fn reconcile(plan: &Plan) -> Result<(), NetworkError> {
     Ok(())
 }
 
-async fn apply(plan: &Plan) -> Result<(), NetworkError> {
+async fn apply(subnet: &Subnet) -> Result<(), NetworkError> {
     let mut text = String::from("*filter\n:XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n");
-    for (chain, rules) in chains(plan) {
+    for (chain, rules) in chains(subnet) {
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
     }
-    iptables::restore(&(text + "COMMIT\n")).await?;
+    iptables::restore(subnet.family, &(text + "COMMIT\n")).await?;
     for jump in JUMPS {
-        iptables::ensure(jump, RulePosition::Last).await?;
+        iptables::ensure(subnet.family, jump, RulePosition::Last).await?;
     }
     Ok(())
 }
 
-pub(super) async fn remove() -> Result<(), NetworkError> {
-    if !iptables::save()
+pub(super) async fn remove(family: IpFamily) -> Result<(), NetworkError> {
+    if !iptables::save(family)
         .await
-        .is_ok_and(|saved| saved.contains(":XEBEC-"))
+        .is_ok_and(|saved| saved.contains(":XEBEC-FORWARD "))
     {
         return Ok(());
     }
     for jump in JUMPS {
-        iptables::remove(jump).await?;
+        iptables::remove(family, jump).await?;
     }
     let chains = ":XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n-X XEBEC-FORWARD\n-X XEBEC-INPUT";
-    iptables::restore(&format!("*filter\n{chains}\nCOMMIT\n")).await
+    iptables::restore(family, &format!("*filter\n{chains}\nCOMMIT\n")).await
 }

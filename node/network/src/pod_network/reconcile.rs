@@ -2,15 +2,16 @@
 //!
 //! It decides when; `bridge`, `rules`, `firewall`, `sysctls` and `cni` know what. It must not know other nodes or Services.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use health::Check;
 use rtnetlink::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::bridge::{self, Plan};
-use super::{NetworkConfig, cni, firewall, rules, sysctls};
+use super::bridge::{self, PodMtu};
+use super::plan::Plan;
+use super::{NetworkConfig, cleanup, cni, dns_addresses, firewall, firewalld, rules, sysctls};
+use crate::config::{Backend, Config};
 use crate::error::NetworkError;
 use crate::kernel::iptables;
 use crate::kernel::netlink::connect;
@@ -22,8 +23,12 @@ use crate::report::{POLL_PERIOD, report};
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs for ever, unless netlink cannot be opened or the configuration is unusable.
-pub(crate) async fn run(config: &NetworkConfig, check: &Check) -> Result<(), NetworkError> {
-    let mut reconciler = Reconciler::new(config)?;
+pub(crate) async fn run(
+    config: &NetworkConfig,
+    pod_mtu: PodMtu<'_>,
+    check: &Check,
+) -> Result<(), NetworkError> {
+    let mut reconciler = Reconciler::new(config, pod_mtu)?;
     let mut links = LinkWatch::new()?;
     loop {
         let begun = Instant::now();
@@ -33,22 +38,27 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check) -> Result<(), Net
             () = links.changed() => reconciler.device_rounds = 2,
             () = reconciler.table.changed(), if done => {}
             () = reconciler.firewall.changed() => {}
+            () = reconciler.firewalld.changed(), if done => {}
             () = sleep(POLL_PERIOD) => {}
         }
         sleep_until(begun + MIN_INTERVAL).await;
     }
 }
 
-/// What the node needs beside a runtime that makes the pods' network itself: routing, and the address of the cluster DNS.
-pub(crate) async fn run_dns_address_only(
-    address: IpAddr,
-    check: &Check,
-) -> Result<(), NetworkError> {
+/// What the node needs without a podCIDR, or where others make the pods' network: routing, and the addresses of the cluster DNS.
+pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result<(), NetworkError> {
     let handle = connect()?;
     loop {
         let round = async {
-            sysctls::allow_routing()?;
-            bridge::add_cluster_dns(&handle, address).await
+            config
+                .families()
+                .into_iter()
+                .try_for_each(sysctls::allow_routing)?;
+            dns_addresses::reconcile(&handle, &config.cluster_dns, config.dns).await?;
+            match config.backend {
+                Backend::None => cleanup::remove_if_left(&config.agent_dir).await,
+                _ => Ok(()),
+            }
         };
         report(check, round).await;
         sleep(POLL_PERIOD).await;
@@ -58,31 +68,39 @@ pub(crate) async fn run_dns_address_only(
 /// One round, for tests that need a network.
 #[cfg(any(test, feature = "testbed"))]
 pub async fn configure(config: &NetworkConfig) -> Result<(), NetworkError> {
-    Reconciler::new(config)?.round().await
+    Reconciler::new(config, &|observed| observed.uplink().map(|link| link.mtu))?
+        .round()
+        .await
 }
 
 struct Reconciler<'a> {
     config: &'a NetworkConfig,
+    pod_mtu: PodMtu<'a>,
     plan: Plan,
     handle: Handle,
     table: TableWatch,
     firewall: iptables::RuleWatch,
+    firewalld: TableWatch,
     /// How many more rounds compare devices, addresses and routes.
     device_rounds: u8,
     rules_due: bool,
     firewall_due: bool,
+    firewalld_due: bool,
     /// That of pods, as of the last comparison.
     mtu: Option<u32>,
 }
 
-impl Reconciler<'_> {
-    fn new(config: &NetworkConfig) -> Result<Reconciler<'_>, NetworkError> {
+impl<'a> Reconciler<'a> {
+    fn new(config: &'a NetworkConfig, pod_mtu: PodMtu<'a>) -> Result<Reconciler<'a>, NetworkError> {
         Ok(Reconciler {
             config,
+            pod_mtu,
             plan: Plan::new(config)?,
             handle: connect()?,
             table: TableWatch::new(&[rules::TABLE])?,
             firewall: iptables::RuleWatch::new(&["filter"])?,
+            firewalld: TableWatch::new(&[firewalld::TABLE])?,
+            firewalld_due: true,
             device_rounds: 1,
             rules_due: true,
             firewall_due: true,
@@ -94,8 +112,10 @@ impl Reconciler<'_> {
     async fn round(&mut self) -> Result<(), NetworkError> {
         let rules = self.rules().await;
         let devices = self.devices().await;
-        let sysctls = sysctls::configure_kernel(rules.is_ok());
-        let firewall = self.firewall().await;
+        let mut families = self.plan.subnets.iter().map(|subnet| subnet.family);
+        let sysctls =
+            families.try_for_each(|family| sysctls::configure_kernel(family, rules.is_ok()));
+        let firewall = self.firewall().await.and(self.firewalld().await);
         rules.and(devices).and(sysctls)?;
         // Last: with this file containerd reports the network ready.
         if let Some(mtu) = self.mtu {
@@ -121,8 +141,11 @@ impl Reconciler<'_> {
     async fn devices(&mut self) -> Result<(), NetworkError> {
         if self.device_rounds > 0 {
             let results = &self.config.cni_results;
-            let mtu = bridge::reconcile(&self.handle, &self.plan, results, self.mtu).await?;
-            self.mtu = Some(mtu);
+            let mtu =
+                bridge::reconcile(&self.handle, &self.plan, results, self.pod_mtu, self.mtu).await;
+            dns_addresses::reconcile(&self.handle, &self.config.cluster_dns, self.config.dns)
+                .await?;
+            self.mtu = Some(mtu?);
             self.device_rounds -= 1;
         }
         Ok(())
@@ -131,8 +154,19 @@ impl Reconciler<'_> {
     async fn firewall(&mut self) -> Result<(), NetworkError> {
         self.firewall_due |= self.firewall.take();
         if self.firewall_due {
-            firewall::reconcile(&self.plan).await?;
+            for subnet in &self.plan.subnets {
+                firewall::reconcile(subnet).await?;
+            }
             self.firewall_due = false;
+        }
+        Ok(())
+    }
+
+    async fn firewalld(&mut self) -> Result<(), NetworkError> {
+        self.firewalld_due |= self.firewalld.take() > 0;
+        if self.firewalld_due {
+            firewalld::reconcile(&self.plan, &self.config.agent_dir).await?;
+            self.firewalld_due = false;
         }
         Ok(())
     }

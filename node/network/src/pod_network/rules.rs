@@ -5,46 +5,84 @@
 //! connection would arrive untranslated. Instead of relying on the `br_netfilter` module such frames are addressed to the
 //! bridge itself, which routes them. It must not know Services.
 
-use super::BRIDGE;
-use super::bridge::Plan;
+use super::plan::{Plan, Subnet};
+use super::{BRIDGE, sysctls};
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 use crate::kernel::nft;
 
 pub(super) const TABLE: &str = "xebec-pods";
 
+/// Neighbour discovery between pods must keep its hop limit.
+const KEEP_NDP: &str = "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n";
+
+fn deletion() -> String {
+    let delete = |family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n");
+    let ipv6 = sysctls::has_ipv6().then_some("ip6");
+    ["bridge", "ip"]
+        .into_iter()
+        .chain(ipv6)
+        .map(delete)
+        .collect()
+}
+
 /// The rules as text: a replacement of whatever was there.
 pub(super) fn render(plan: &Plan) -> String {
-    let Plan {
-        pod_cidr,
-        cluster_cidr,
-        gateway,
-        ..
-    } = plan;
     let mac = plan.mac_text();
-    format!(
-        r#"table bridge {TABLE}
-delete table bridge {TABLE}
-table bridge {TABLE} {{
+    let routed = plan.subnets.iter().map(|subnet| {
+        let (ip, pods, gateway) = (subnet.family.nft(), subnet.pod_cidr, subnet.gateway);
+        let first = if subnet.family == IpFamily::V6 { KEEP_NDP } else { "" };
+        format!(
+            "{first}    {ip} saddr {pods} {ip} daddr {pods} {ip} daddr != {gateway} ether daddr != {mac} \
+             meta pkttype != {{ broadcast, multicast }} ether daddr set {mac} meta pkttype set host\n"
+        )
+    });
+    let routed: String = routed.collect();
+    let bridge = format!(
+        "table bridge {TABLE} {{
   chain prerouting {{
     type filter hook prerouting priority -300; policy accept;
-    ip saddr {pod_cidr} ip daddr {pod_cidr} ip daddr != {gateway} ether daddr != {mac} meta pkttype != {{ broadcast, multicast }} ether daddr set {mac} meta pkttype set host
-  }}
+{routed}  }}
 }}
-table ip {TABLE}
-delete table ip {TABLE}
-table ip {TABLE} {{
-  chain prerouting {{
+"
+    );
+    let tables: String = plan.subnets.iter().map(table).collect();
+    deletion() + &bridge + &tables
+}
+
+fn table(subnet: &Subnet) -> String {
+    let (ip, pods, cluster) = (subnet.family.nft(), subnet.pod_cidr, subnet.cluster_cidr);
+    let (multicast, own) = match subnet.family {
+        IpFamily::V4 => (
+            "224.0.0.0/4",
+            r#"chain prerouting {
     type filter hook prerouting priority raw; policy accept;
     iifname != "lo" ip daddr 127.0.0.0/8 drop
     iifname != "lo" ip saddr 127.0.0.0/8 drop
-  }}
+  }"#
+            .to_owned(),
+        ),
+        // Pod traffic enters and leaves by the same bridge, and IPv6 has no sysctl that stops redirects.
+        IpFamily::V6 => (
+            "ff00::/8",
+            format!(
+                r#"chain output {{
+    type filter hook output priority raw; policy accept;
+    oifname "{BRIDGE}" icmpv6 type nd-redirect drop
+  }}"#
+            ),
+        ),
+    };
+    format!(
+        r#"table {ip} {TABLE} {{
+  {own}
   chain forward {{
     type filter hook forward priority filter; policy accept;
     iifname "{BRIDGE}" ct state invalid drop
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
-    ip saddr {pod_cidr} ip daddr != {{ {cluster_cidr}, 224.0.0.0/4 }} oifname != {{ "{BRIDGE}", "lo" }} masquerade fully-random
+    {ip} saddr {pods} {ip} daddr != {{ {cluster}, {multicast} }} oifname != {{ "{BRIDGE}", "lo" }} masquerade fully-random
   }}
 }}
 "#
@@ -57,6 +95,5 @@ pub(super) async fn apply(plan: &Plan) -> Result<(), NetworkError> {
 }
 
 pub(super) async fn remove() -> Result<(), NetworkError> {
-    let delete = |family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n");
-    nft::apply(TABLE, &["bridge", "ip"].map(delete).concat()).await
+    nft::apply(TABLE, &deletion()).await
 }

@@ -7,32 +7,84 @@ use std::path::{Path, PathBuf};
 
 use super::BRIDGE;
 use crate::error::NetworkError;
+use crate::family::IpFamily;
 
 const CONNTRACK_MAX_PER_CORE: usize = 32_768;
 const CONNTRACK_MIN: usize = 131_072;
 
 const ROUTE_LOOPBACK: &str = "net/ipv4/conf/all/route_localnet";
 
+const IPV6_DEVICES: &str = "/proc/sys/net/ipv6/conf";
+const IPV6_FORWARDING: &str = "net/ipv6/conf/all/forwarding";
+/// How the names of the agent's own devices begin.
+const OWN_DEVICE: &str = "xebec";
+
 /// Sets what routing between pods, Services and the world needs. `has_rules` says that the node's own rules are in place.
-pub(super) fn configure_kernel(has_rules: bool) -> Result<(), NetworkError> {
-    allow_routing()?;
+pub(super) fn configure_kernel(family: IpFamily, has_rules: bool) -> Result<(), NetworkError> {
+    allow_routing(family)?;
+    if family == IpFamily::V6 {
+        return enable_ipv6_on_bridge();
+    }
     // NodePorts on 127.0.0.1: addresses of the loopback network are translated, and kept from other devices by a rule.
     set(ROUTE_LOOPBACK, if has_rules { "1" } else { "0" })?;
     // Pod traffic enters and leaves by the same bridge: the kernel must not send pods ICMP redirects.
     set("net/ipv4/conf/all/send_redirects", "0")?;
-    for (name, value) in [("send_redirects", "0"), ("forwarding", "1")] {
-        match set(&format!("net/ipv4/conf/{BRIDGE}/{name}"), value) {
-            // The bridge was deleted a moment ago: the next round makes it.
-            Err(NetworkError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {}
-            done => done?,
+    set_on_device("ipv4", BRIDGE, "send_redirects", "0")?;
+    set_on_device("ipv4", BRIDGE, "forwarding", "1")
+}
+
+/// The bridge's addresses are usable at once, without duplicate address detection, and no pod can advertise a router to the host.
+pub(super) fn enable_ipv6_on_bridge() -> Result<(), NetworkError> {
+    let names = ["accept_dad", "accept_ra", "disable_ipv6"];
+    names
+        .into_iter()
+        .try_for_each(|name| set_on_device("ipv6", BRIDGE, name, "0"))
+}
+
+pub(super) fn has_ipv6() -> bool {
+    Path::new(IPV6_DEVICES).exists()
+}
+
+/// Lets the kernel route, and no more: where a runtime makes the pods' network itself, no rule of ours keeps the loopback network inside.
+pub(super) fn allow_routing(family: IpFamily) -> Result<(), NetworkError> {
+    if family == IpFamily::V4 {
+        return set("net/ipv4/ip_forward", "1");
+    }
+    if !is(IPV6_FORWARDING, "1") {
+        keep_router_advertisements()?;
+    }
+    set(IPV6_FORWARDING, "1")
+}
+
+/// Once it forwards, the kernel ignores router advertisements and drops the default route that they gave, unless `accept_ra` is 2.
+/// The default for new devices stays: they may be those of pods.
+fn keep_router_advertisements() -> Result<(), NetworkError> {
+    for entry in std::fs::read_dir(IPV6_DEVICES)
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let device = entry.file_name().to_string_lossy().into_owned();
+        let has = |name, value| is(&format!("net/ipv6/conf/{device}/{name}"), value);
+        let is_hosts =
+            !matches!(&*device, "all" | "default" | "lo") && !device.starts_with(OWN_DEVICE);
+        if is_hosts && has("accept_ra", "1") && has("forwarding", "0") {
+            set_on_device("ipv6", &device, "accept_ra", "2")?;
         }
     }
     Ok(())
 }
 
-/// Lets the kernel route, and no more: where a runtime makes the pods' network itself, no rule of ours keeps the loopback network inside.
-pub(super) fn allow_routing() -> Result<(), NetworkError> {
-    set("net/ipv4/ip_forward", "1")
+fn is(name: &str, value: &str) -> bool {
+    std::fs::read_to_string(Path::new("/proc/sys").join(name)).is_ok_and(|now| now.trim() == value)
+}
+
+fn set_on_device(family: &str, device: &str, name: &str, value: &str) -> Result<(), NetworkError> {
+    match set(&format!("net/{family}/conf/{device}/{name}"), value) {
+        // The device was deleted a moment ago. The next round makes the bridge again.
+        Err(NetworkError::File { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
 }
 
 /// Lets the kernel itself keep the loopback network inside again.

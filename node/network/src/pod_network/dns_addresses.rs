@@ -1,0 +1,37 @@
+//! The addresses of the cluster DNS, which a node carries while it serves that.
+//!
+//! They are on the loopback device: the CNI bridge plugin accepts no second address on the bridge, and a dummy device is not in every
+//! kernel.
+
+use std::net::IpAddr;
+
+use rtnetlink::Handle;
+
+use crate::error::NetworkError;
+use crate::kernel::netlink::{Address, addresses, step};
+
+/// The index of `lo` in every network namespace.
+pub(super) const LOOPBACK: u32 = 1;
+
+/// Adds the addresses if `is_served`, and else removes them: they would keep queries from another server.
+pub(super) async fn reconcile(
+    handle: &Handle,
+    ips: &[IpAddr],
+    is_served: bool,
+) -> Result<(), NetworkError> {
+    let found = addresses(handle).await?;
+    for &ip in ips {
+        let address = Address {
+            device: LOOPBACK,
+            address: ip.into(),
+        };
+        let (changed, action) = match (is_served, found.contains(&address)) {
+            (true, false) => (address.add(handle).await, "add"),
+            (false, true) => (address.remove(handle).await, "remove"),
+            _ => continue,
+        };
+        changed.map_err(step(format!("{action} the cluster DNS address {ip} on lo")))?;
+        tracing::info!(%ip, action, "changed the cluster DNS address on lo");
+    }
+    Ok(())
+}

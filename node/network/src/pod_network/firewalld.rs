@@ -1,0 +1,89 @@
+//! Lets pods pass firewalld: the cluster CIDRs become sources of its zone `trusted`.
+//!
+//! firewalld may own its table, so it is asked by `firewall-cmd`. Only its runtime configuration is changed, again after each reload;
+//! a CIDR that the host's owner has put into a zone stays there.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use ipnet::IpNet;
+use node_io::find_program;
+use tokio::process::Command;
+
+use super::plan::Plan;
+use crate::error::NetworkError;
+use crate::kernel::nft;
+use crate::kernel::program::{complaint, feed};
+
+pub(super) const TABLE: &str = "firewalld";
+/// In the agent's directory: the sources that the agent has added, one a line.
+const ADDED: &str = "firewalld-sources";
+const ZONE: &str = "--zone=trusted";
+
+/// Whether it filters this network namespace.
+async fn is_active() -> bool {
+    find_program("firewall-cmd").is_some()
+        && nft::has_rules("inet firewalld", "filter_FORWARD", "hook forward").await
+}
+
+/// Spares a start of `firewall-cmd`, which takes seconds on a small machine.
+async fn has_rule_for(cidr: IpNet) -> bool {
+    let source = format!("saddr {cidr} goto ");
+    nft::has_rules("inet firewalld", "filter_FORWARD_ZONES", &source).await
+}
+
+async fn firewall_cmd(arguments: &[&str]) -> Result<Output, NetworkError> {
+    let mut command = Command::new(find_program("firewall-cmd").unwrap_or_default());
+    let fed = feed(command.args(arguments).stdout(Stdio::null()), "").await;
+    let reason = |error: std::io::Error| NetworkError::Firewalld(error.to_string());
+    Ok(fed.map_err(reason)?.1)
+}
+
+async fn change(argument: &str) -> Result<(), NetworkError> {
+    let output = firewall_cmd(&[ZONE, argument]).await?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(NetworkError::Firewalld(complaint(&output))),
+    }
+}
+
+fn added(agent_dir: &Path) -> BTreeSet<String> {
+    let text = std::fs::read_to_string(agent_dir.join(ADDED)).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+pub(super) async fn reconcile(plan: &Plan, agent_dir: &Path) -> Result<(), NetworkError> {
+    if !is_active().await {
+        return Ok(());
+    }
+    for cidr in plan.subnets.iter().map(|subnet| subnet.cluster_cidr) {
+        if has_rule_for(cidr).await {
+            continue;
+        }
+        let zone = firewall_cmd(&[&format!("--get-zone-of-source={cidr}")]).await?;
+        if zone.status.success() {
+            continue;
+        }
+        change(&format!("--add-source={cidr}")).await?;
+        tracing::info!(%cidr, "added the pods to firewalld's zone trusted");
+        let mut sources = added(agent_dir);
+        sources.insert(cidr.to_string());
+        let text = Vec::from_iter(sources).join("\n");
+        if let Err(error) = atomic_file::write(&agent_dir.join(ADDED), text, 0o600) {
+            tracing::warn!(%error, "failed to save what was added to firewalld");
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn remove(agent_dir: &Path) -> Result<(), NetworkError> {
+    let sources = added(agent_dir);
+    if !sources.is_empty() && is_active().await {
+        for cidr in sources {
+            change(&format!("--remove-source={cidr}")).await?;
+        }
+    }
+    let _ = std::fs::remove_file(agent_dir.join(ADDED));
+    Ok(())
+}
