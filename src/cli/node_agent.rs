@@ -38,9 +38,9 @@ pub struct NodeArgs {
     /// HTTP port of the service proxy's health check, for load balancers; 0 disables it.
     #[arg(long, value_name = "PORT", default_value_t = node::DEFAULT_PROXY_HEALTHZ_PORT)]
     pub proxy_healthz_port: u16,
-    /// Address at which the service proxy serves /metrics and /proxyMode, like kube-proxy's 127.0.0.1:10249 [default: none].
-    #[arg(long, value_name = "IP:PORT")]
-    pub proxy_metrics_address: Option<SocketAddr>,
+    /// Address at which the service proxy serves /metrics and /proxyMode; port 0 disables it.
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10249")]
+    pub proxy_metrics_address: SocketAddr,
     /// Backend of the service proxy: nftables, or iptables-restore with kube-proxy's chains.
     #[arg(long, value_enum, default_value_t = ProxyMode::Nftables)]
     pub proxy_mode: ProxyMode,
@@ -73,7 +73,8 @@ impl NodeArgs {
         config.node_external_ips = self.node_external_ip.clone().map_or_else(Vec::new, |a| a.0);
         config.interface.clone_from(&self.network_interface);
         config.resolv_conf.clone_from(&self.resolv_conf);
-        config.proxy_metrics_address = self.proxy_metrics_address;
+        config.proxy_metrics_address =
+            Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
         config.second_address = crate::machine::second_address;
         config.kubelet_port = self.kubelet_port;
         config.healthz_port = self.healthz_port;

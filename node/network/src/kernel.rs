@@ -11,6 +11,6 @@ pub(crate) mod netlink;
 pub(crate) mod netns;
 pub(crate) mod nft;
 pub(crate) mod notifications;
-mod program;
+pub(crate) mod program;
 pub(crate) mod ruleset;
 pub(crate) mod table_watch;

@@ -402,7 +402,7 @@ async fn road(agent_dir: PathBuf) {
         pods.push(run_pod(&cri, name, &agent_dir).await);
     }
     services(&cache, &pods);
-    let dns = testbed::serve_dns(network.cluster_dns, cache.clone(), stop.clone());
+    let dns = testbed::serve_dns(network.cluster_dns[0], cache.clone(), stop.clone());
     let dns = tokio::spawn(dns);
     let proxy = tokio::spawn(testbed::run_proxy(network, cache));
     // The proxy's first transaction is awaited by polling until a pod responds.
