@@ -1,6 +1,6 @@
 //! The errors of everything that changes the kernel's network.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
@@ -16,11 +16,11 @@ pub enum NetworkError {
         /// The Debian and Ubuntu package that has it.
         package: &'static str,
     },
-    /// Only IPv4 pod networks are supported so far.
-    #[error("pod network {0} is not IPv4: only IPv4 pod networks are supported so far")]
-    NotIpv4(IpNet),
+    /// `firewall-cmd` failed; the text is its own.
+    #[error("firewall-cmd failed: {0}")]
+    Firewalld(String),
     /// A pod network must hold a gateway and at least one pod.
-    #[error("pod network {0} is too small: a /30 or larger is needed")]
+    #[error("pod network {0} is too small: it needs at least 4 addresses")]
     TooSmall(IpNet),
     /// The kernel refused a change over netlink.
     #[error("cannot {action}: {source}")]
@@ -43,7 +43,33 @@ pub enum NetworkError {
         /// Its name.
         node: String,
         /// Its InternalIP.
-        address: Ipv4Addr,
+        address: IpAddr,
+    },
+    /// Only a tunnel would lead to a node.
+    #[error("the node {0} is behind a router, where --network-backend=routes does not lead")]
+    NotOnLink(String),
+    /// A node has not published a key.
+    #[error(
+        "the node {0} has no WireGuard key: it runs an older version, or its check `routes` fails"
+    )]
+    NoPublicKey(String),
+    /// `--network-interface` names nothing usable.
+    #[error("the device {0} of --network-interface is missing or has no address")]
+    NoInterface(String),
+    /// The kernel cannot make a kind of device.
+    #[error("the kernel has no module {0}")]
+    NoModule(&'static str),
+    /// What `wg` complained of.
+    #[error("wg failed: {0}")]
+    WireGuard(String),
+    /// The sockets for probes between nodes cannot be opened.
+    #[error("cannot open UDP port {port} for probes between nodes: {source}")]
+    ProbePort {
+        /// The port.
+        port: u16,
+        /// The I/O error.
+        #[source]
+        source: std::io::Error,
     },
     /// `nft` refused a ruleset.
     #[error("nft rejected the {table} ruleset: {reason}")]

@@ -43,6 +43,12 @@ fn fix(error: &NetworkError) -> Option<String> {
         NetworkError::NoCarrier(device) => {
             format!("check the cable or the switch port of {device}")
         }
+        NetworkError::NoModule(module) => format!(
+            "run `modprobe {module}`, install a kernel that has it, or choose another --network-backend"
+        ),
+        NetworkError::NoInterface(_) => {
+            "correct --network-interface; `ip address` lists the devices".to_owned()
+        }
         NetworkError::NoRoute { .. } => {
             "restore the machine's own address and routes, as a restart of its network service does"
                 .to_owned()

@@ -371,3 +371,47 @@ async fn record(prober: &Prober, findings: &watch::Sender<Findings>, checkpoint:
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan::State;
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_costs_about_one_probe_a_second() {
+        let peers = (0..2000_u32).map(|n| Peer {
+            name: n.to_string(),
+            pod_cidrs: vec![
+                IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).expect("a network"),
+            ],
+            candidates: vec![Candidate {
+                path: Path::Direct,
+                mtu: 1500,
+            }],
+            ..Peer::default()
+        });
+        let (mut prober, mut now) = (Prober::default(), Instant::now());
+        prober.retarget(peers.collect(), &Findings::new(), now);
+        let mut counts = Vec::new();
+        for _ in 0..2300 {
+            let before: Vec<_> = prober.surveys.values().map(|survey| survey.nonce).collect();
+            prober.tick(now);
+            let all = prober.surveys.values_mut().zip(before);
+            let probed = all.filter(|(survey, before)| survey.nonce != *before);
+            counts.push(
+                probed
+                    .map(|(survey, _)| survey.answer(survey.nonce, 0, true))
+                    .count(),
+            );
+            now += TIMEOUT;
+        }
+        assert!(
+            prober
+                .surveys
+                .values()
+                .all(|survey| survey.finding.state == State::Working)
+        );
+        assert_eq!(counts.iter().max(), Some(&MAX_PER_SECOND));
+        assert_eq!(counts[300..].iter().sum::<usize>(), 2000);
+    }
+}

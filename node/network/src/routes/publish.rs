@@ -72,7 +72,7 @@ pub(crate) struct Published {
     pub(super) annotations: Annotations,
     /// The message of the condition while it is true.
     pub(super) broken: Option<String>,
-    /// Whether every path has a verdict. Until then, as after a restart, the condition is not taken back.
+    /// Whether every path has a verdict. Until then, as after a restart, the condition is not cleared.
     pub(super) is_settled: bool,
 }
 

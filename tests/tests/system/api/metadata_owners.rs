@@ -261,6 +261,10 @@ const MARKS: &[(&str, End)] = &[
         "node.kubernetes.io/disk-pressure",
         By("control-plane/controllers/src/node_lifecycle/taints.rs"),
     ),
+    (
+        "node.kubernetes.io/exclude-from-external-load-balancers",
+        User,
+    ),
     ("node.kubernetes.io/exclude-disruption", User),
     ("node.kubernetes.io/instance-type", User),
     (
@@ -320,6 +324,10 @@ const MARKS: &[(&str, End)] = &[
         "service.kubernetes.io/headless",
         By("control-plane/controllers/src/services.rs"),
     ),
+    (
+        "service.kubernetes.io/load-balancer-cleanup",
+        By("control-plane/controllers/src/load_balancer.rs"),
+    ),
     ("service.kubernetes.io/service-proxy-name", User),
     ("service.kubernetes.io/topology-aware-hints", User),
     ("service.kubernetes.io/topology-mode", User),
@@ -346,9 +354,30 @@ const MARKS: &[(&str, End)] = &[
         "volumes.kubernetes.io/controller-managed-attach-detach",
         WithObject,
     ),
+    (
+        "xebec.io/LoadBalancer",
+        By("control-plane/controllers/src/load_balancer/status.rs"),
+    ),
+    (
+        "xebec.io/network-addresses",
+        By("node/network/src/routes/publish.rs"),
+    ),
+    (
+        "xebec.io/network-backend",
+        By("node/network/src/routes/publish.rs"),
+    ),
+    (
+        "xebec.io/network-probes",
+        By("node/network/src/routes/publish.rs"),
+    ),
     ("xebec.io/node-key", WithObject),
     ("xebec.io/node-key-signature", WithObject),
     ("xebec.io/self-fence", By("node/src/self_fence.rs")),
+    ("xebec.io/servicelb", NoMark),
+    (
+        "xebec.io/wireguard-public-key",
+        By("node/network/src/routes/publish.rs"),
+    ),
 ];
 
 /// The product's source files without their tests.

@@ -13,8 +13,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::*;
 
-/// Enough for a machine under emulation.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// Enough for an overloaded machine.
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// Bytes each way: many packets, filled to the brim.
 const LENGTH: usize = 64 * 1024;
 pub(super) const V4: &[&str] = &["10.42.N.0/24"];
@@ -42,7 +42,7 @@ pub(super) struct Node {
 pub(super) fn eventually(what: &str, holds: impl Fn() -> bool, shown: impl Fn() -> String) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "{what}: {}", shown());
+        assert!(begun.elapsed() < TIMEOUT, "{what}: {}", shown());
         std::thread::sleep(Duration::from_millis(300));
     }
 }

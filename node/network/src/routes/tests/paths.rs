@@ -314,7 +314,7 @@ fn pods_cannot_send_into_the_tunnel() {
 
 fn has_wireguard() -> bool {
     Namespace::new()
-        .sh("ip link add t type wireguard 2>&1 || true")
+        .sh("ip link add name trial type wireguard 2>&1 || true")
         .is_empty()
 }
 

@@ -63,6 +63,11 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "reads what others write",
     ),
     (
+        "control-plane/controllers/src/load_balancer/status.rs",
+        &[],
+        "xebec.io/LoadBalancer: with every change of Services and nodes; removed when the Service is not ours",
+    ),
+    (
         "control-plane/controllers/src/autoscaling/status.rs",
         &["AbleToScale", "ScalingActive", "ScalingLimited"],
         "the autoscaler, with every look",
@@ -156,6 +161,11 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "control-plane/src/api_services.rs",
         &["Available"],
         "local groups are always available",
+    ),
+    (
+        "node/network/src/routes/publish.rs",
+        &["PodNetworkDegraded"],
+        "the agent, when the other nodes answer again",
     ),
     (
         "node/src/node/status.rs",
