@@ -104,7 +104,11 @@ fn start(testbed: &Testbed) -> Agent {
                 Ok(())
             };
             tokio::try_join!(
-                pod_network::run(&config, &|_| None, &checks[0]),
+                pod_network::run(
+                    &config,
+                    &|observed| Some(observed.uplink()?.mtu),
+                    &checks[0]
+                ),
                 crate::routes::run(&routes, listed, &checkpoint, &outputs),
                 crate::proxy::run(vec![super::config(mode)], inputs),
                 list,
