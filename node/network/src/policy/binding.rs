@@ -92,5 +92,5 @@ fn ipv6_rules(ip: Ipv6Addr, link_local: Ipv6Addr) -> Vec<String> {
 /// The address that the kernel makes of a MAC address (modified EUI-64).
 fn link_local([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
     let interface = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
-    Ipv6Addr::from_bits(0xfe80 << 112 | u128::from(interface))
+    Ipv6Addr::from_bits((0xfe80 << 112) | u128::from(interface))
 }
