@@ -44,8 +44,10 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         &["api-server", "scheduler"],
         "they are clients of the API",
     ),
+    ("lib/cluster-settings", IO, "it is pure"),
     ("lib/component-helpers", IO, "it is pure"),
     ("lib/corev1-helpers", IO, "it is pure"),
+    ("lib/network-policy", IO, "it is pure"),
     (
         "lib",
         &["api-machinery", "raft-store", "node-io"],

@@ -6,6 +6,8 @@
 //! | `pod_network` | bridge, CNI configuration, masquerade, sysctls |
 //! | `routes` | routes to the pods of other nodes, direct or over VXLAN |
 //! | `proxy` | Services and host ports as nftables or iptables rules |
+//! | `announce` | addresses that one machine at a time announces by ARP and NDP |
+//! | `policy` | NetworkPolicies as nftables rules |
 //! | `dns` | the cluster DNS, in a process of its own |
 //! | `services`, `local_node`, `checkpoint` | the API's objects as the parts need them, and their copies on disk |
 //! | `kernel` | netlink, conntrack, `iptables`, and `nft` with rulesets as data and their differences |
@@ -14,13 +16,17 @@
 //! must not know containers or how pods are run: it reaches the agent only through [`NodeAgent`].
 
 mod agent;
+mod announce;
 mod as_text;
 mod checkpoint;
+mod config;
 mod dns;
 mod error;
+mod family;
 mod kernel;
 mod local_node;
 mod pod_network;
+mod policy;
 mod proxy;
 mod report;
 mod routes;
@@ -30,15 +36,19 @@ mod services;
 pub mod testbed;
 
 pub use agent::NodeAgent;
+pub use announce::{AnnounceError, VirtualIp};
+pub use config::{Backend, Config};
 pub use dns::{
-    COMMAND as CLUSTER_DNS_COMMAND, DnsError, halt as stop_cluster_dns, host_resolv_conf,
-    serve_cluster_dns,
+    COMMAND as CLUSTER_DNS_COMMAND, DnsError, cluster_dns_metrics, halt as stop_cluster_dns,
+    host_resolv_conf, serve_cluster_dns,
 };
 pub use error::NetworkError;
+pub use family::IpFamily;
 pub use kernel::modules::missing_modules;
 pub use kernel::netns::{DIRECTORY as NETNS_DIR, prepare as prepare_netns_dir};
 pub use local_node::LocalNode;
 pub use pod_network::{CNI_RESULTS, cni_conf_dir};
+pub use policy::{Denied, NotEnforced, PolicyGate};
 pub use proxy::{HostPort, ProxyMode};
-pub use runtime::{Config, Network, cleanup, start};
+pub use runtime::{Network, cleanup, start};
 pub use services::{Protocol, ServiceCache, ServiceInfo, SliceInfo};

@@ -5,6 +5,7 @@ mod chaos;
 mod long;
 mod manual;
 mod masters;
+mod network;
 mod node;
 mod packages;
 mod recovery;

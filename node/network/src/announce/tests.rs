@@ -102,7 +102,7 @@ fn put_service(services: &ServiceCache, policy: &str) {
     let mut service = ServiceInfo::from_api(&serde_json::from_value(service).unwrap()).unwrap();
     service.load_balancer_ips = ADDRESSES.map(|address| address.parse().unwrap()).into();
     service.pool_address = true;
-    services.change(|state| drop(state.apply_service(service)));
+    services.change(|state| _ = state.apply_service(service));
 }
 
 fn put_endpoints(services: &ServiceCache, node: &str) {
@@ -114,7 +114,7 @@ fn put_endpoints(services: &ServiceCache, node: &str) {
             "endpoints": [{"addresses": [address], "nodeName": node, "conditions": {"ready": true}}],
         });
         let slice = SliceInfo::from_api(&serde_json::from_value(slice).unwrap()).unwrap();
-        services.change(|state| drop(state.apply_slice(slice)));
+        services.change(|state| _ = state.apply_slice(slice));
     }
 }
 
@@ -170,7 +170,7 @@ fn with_the_policy_local_a_pool_address_follows_the_endpoint() {
         let is_there = || ADDRESSES.iter().all(|a| resolve(&client, a) == node);
         eventually("the addresses follow", || is_there().then_some(()));
     }
-    services.change(|state| drop(state.delete_service(&("default".into(), "web".into()))));
+    services.change(|state| _ = state.delete_service(&("default".into(), "web".into())));
     let has_none = |node: &Namespace| node.sh("cat /proc/net/packet").lines().count() == 1;
     eventually("the sockets are closed", || {
         nodes.iter().all(has_none).then_some(())

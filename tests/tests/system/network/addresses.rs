@@ -226,3 +226,25 @@ fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
     nodes[third].kill()?;
     moves_from("power-loss", third)
 }
+
+#[test]
+fn without_a_pool_a_service_gets_the_nodes_addresses() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = Machine::start(network.host(10)?, "server", "node-0", &[])?;
+    let (kubectl, address) = (master.kubectl()?, master.host.address);
+    ready_nodes(&kubectl, 1)?;
+    kubectl.run_with("apply -f -", &format!("{WEB}  type: LoadBalancer\n"))?;
+    eventually("the node responds", WAIT_TIMEOUT, || served_by(address))?;
+    contains(&kubectl.run("get service web")?, &address.to_string())?;
+    kubectl.run("create service loadbalancer second --tcp=80")?;
+    eventually("the conflict is shown", WAIT_TIMEOUT, || {
+        contains(
+            &kubectl.run("describe service second")?,
+            "is used by Service default/web",
+        )
+    })?;
+    kubectl.run("delete service web")?;
+    eventually("the port goes to the next", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("get service second")?, &address.to_string())
+    })
+}

@@ -1,0 +1,76 @@
+//! The flags and cluster settings that concern the network. Fixed for one run of the agent.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+
+use crate::family::IpFamily;
+use crate::proxy::ProxyMode;
+
+/// How packets reach the pods of other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Backend {
+    /// Routes where they are seen to work, VXLAN elsewhere.
+    #[default]
+    Auto,
+    /// Routes by way of the other node's address.
+    Routes,
+    /// Always VXLAN.
+    Vxlan,
+    /// Always WireGuard.
+    WireGuard,
+    /// Another CNI provider makes the pod network.
+    None,
+}
+
+/// The flags and cluster settings that concern the network. Lists of addresses have at most one of each family, the primary first.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The name of this node.
+    pub node_name: String,
+    /// `DATA_DIR/agent`, for checkpoints and the CNI configuration.
+    pub agent_dir: PathBuf,
+    /// This node's InternalIPs.
+    pub node_ips: Vec<IpAddr>,
+    /// This node's ExternalIPs.
+    pub node_external_ips: Vec<IpAddr>,
+    /// The interface towards other nodes, if it is not that of the node's address.
+    pub interface: Option<String>,
+    /// The addresses of all pods.
+    pub cluster_cidrs: Vec<IpNet>,
+    /// The addresses of Services.
+    pub service_cidrs: Vec<IpNet>,
+    /// The addresses of the cluster DNS. Without one, neither DNS nor the service proxy runs.
+    pub cluster_dns: Vec<IpAddr>,
+    /// The cluster's domain, without a final dot.
+    pub cluster_domain: String,
+    /// The file that names the resolvers of other names, if it is not the host's.
+    pub resolv_conf: Option<PathBuf>,
+    /// How packets reach the pods of other nodes.
+    pub backend: Backend,
+    /// Whether to set up the bridge and the CNI configuration. An external container runtime and [`Backend::None`] have their own.
+    pub pod_network: bool,
+    /// Whether to run the service proxy.
+    pub service_proxy: bool,
+    /// Whether to enforce NetworkPolicies.
+    pub network_policy: bool,
+    /// Whether to serve the cluster DNS.
+    pub dns: bool,
+    /// Whether to announce the addresses of LoadBalancer Services.
+    pub load_balancer: bool,
+    /// How Service rules reach the kernel.
+    pub proxy_mode: ProxyMode,
+    /// The port of the proxy's `/healthz` and `/livez`; 0 for none.
+    pub proxy_healthz_port: u16,
+    /// Where the proxy serves `/metrics` and `/proxyMode`.
+    pub proxy_metrics_address: Option<SocketAddr>,
+}
+
+impl Config {
+    /// The cluster's address families, the primary first.
+    pub fn families(&self) -> Vec<IpFamily> {
+        let cidrs = self.cluster_cidrs.iter();
+        cidrs.map(|cidr| IpFamily::of(cidr.addr())).collect()
+    }
+}
