@@ -56,10 +56,7 @@ pub async fn run(args: ExplainConnectionArgs) -> Result<()> {
         !verdicts.is_empty(),
         "the two ends have no IP family in common"
     );
-    if verdicts.contains(&false) {
-        // As `kubectl auth can-i`: an answer, not an error.
-        std::process::exit(1);
-    }
+    ensure!(!verdicts.contains(&false), "the connection is denied");
     Ok(())
 }
 

@@ -44,6 +44,7 @@ fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(start.elapsed() < Duration::from_secs(20), "{what}");
+        #[allow(clippy::disallowed_methods, reason = "the pause between two polls")]
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -320,6 +320,7 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out: {what}");
+        #[allow(clippy::disallowed_methods, reason = "the pause between two polls")]
         std::thread::sleep(Duration::from_millis(20));
     }
 }

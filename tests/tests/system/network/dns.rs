@@ -109,6 +109,10 @@ fn own_names_resolve_also_without_a_master() -> Result<()> {
         ensure!(look_up(&worker, "api.example").is_err());
         Ok(())
     })?;
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "time for the agent to do what it must not"
+    )]
     std::thread::sleep(Duration::from_secs(7));
     select("null")?;
     resolves(&worker, "api.example", "10.43.0.1")?;

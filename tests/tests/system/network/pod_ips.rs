@@ -97,7 +97,10 @@ fn a_node_and_its_pods_have_an_address_of_each_family() -> Result<()> {
         &kubectl.run("get --raw /api/v1/namespaces/default/pods/web:8080/proxy/")?,
         &page,
     )?;
+    halt_leaves_nothing(&mut node)
+}
 
+fn halt_leaves_nothing(node: &mut Machine) -> Result<()> {
     node.kill()?;
     let mut halt = node.host.command(tests::binary()?);
     run(halt.arg("halt").arg("--data-dir").arg(node.data_dir()), "")?.ok()?;

@@ -231,8 +231,8 @@ impl World {
     /// From a pod, or from the outsider: to every pod, directly or by its Service, to the outsider, and to the pod's own node.
     fn probes(&self, source: Option<usize>, by_service: bool) -> Vec<Probe> {
         let mut probes = Vec::new();
-        for family in 0..2 {
-            let outsider: End<'_> = (OUTSIDER[family].parse().expect("an address"), None);
+        for (family, outsider) in OUTSIDER.iter().enumerate() {
+            let outsider: End<'_> = (outsider.parse().expect("an address"), None);
             let end = |i: usize| (addresses(i / 3, i % 3 + 2)[family], Some(&self.pods[i]));
             let called = |i: usize| {
                 if by_service {

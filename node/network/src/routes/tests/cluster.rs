@@ -43,6 +43,7 @@ pub(super) fn eventually(what: &str, holds: impl Fn() -> bool, shown: impl Fn() 
     let begun = Instant::now();
     while !holds() {
         assert!(begun.elapsed() < TIMEOUT, "{what}: {}", shown());
+        #[allow(clippy::disallowed_methods, reason = "the pause between two polls")]
         std::thread::sleep(Duration::from_millis(300));
     }
 }

@@ -248,29 +248,9 @@ fn pods_cannot_send_into_the_tunnel() {
     a.host.sh("nft 'table ip t { chain c { type nat hook postrouting priority 100; oifname eth0 masquerade; }; }'");
     // From 10.42.1.9 to UDP port 9 of the second node's pod, or of the first's.
     let packet = |n: u8| {
-        let header = [
-            0x45,
-            0,
-            0,
-            28,
-            0,
-            0,
-            0,
-            0,
-            64,
-            17,
-            0x65 - n,
-            0x73,
-            10,
-            42,
-            1,
-            9,
-            10,
-            42,
-            n,
-            2,
-        ];
-        let inner = [&header[..], &[0, 9, 0, 9, 0, 8, 0, 0]].concat();
+        let header = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0x65 - n, 0x73];
+        let ends = [10, 42, 1, 9, 10, 42, n, 2];
+        let inner = [&header[..], &ends, &[0, 9, 0, 9, 0, 8, 0, 0]].concat();
         vxlan::encapsulate([2; 6], [0x0e, 0x58, 10, 42, n, 0], &inner)
     };
     let arrives = |from: &Node, at: &Node, n: u8, to: &str| {
