@@ -124,7 +124,11 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
             }
         }
     }
-    for (name, set) in &new.sets {
+    let changed = new.sets.iter();
+    let changed: Vec<_> = changed
+        .filter(|(name, set)| old.sets.get(*name) != Some(set))
+        .collect();
+    for (name, set) in changed.iter().copied() {
         let before = old.sets.get(name).map(|set| &set.elements);
         let gone = before
             .into_iter()
@@ -133,7 +137,7 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
             .map(|(key, _)| (key, ""));
         elements(&mut out, "delete", table, name, gone);
     }
-    for (name, set) in &new.sets {
+    for (name, set) in changed {
         let before = old.sets.get(name).map(|set| &set.elements);
         let added = set
             .elements

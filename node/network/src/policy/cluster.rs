@@ -43,15 +43,23 @@ pub(super) type Selections = HashMap<Peer, BTreeSet<String>>;
 pub(super) struct Cluster {
     pub(super) state: Arc<State>,
     pub(super) selections: Selections,
+    /// The pods whose labels have changed since the last plan, with the selectors concerned. None if anything else has changed.
+    pub(super) relabelled: Option<Vec<(Key, Peer)>>,
 }
 
 impl Cluster {
     pub(super) fn new(state: Arc<State>) -> Cluster {
         let selections = Selections::new();
-        Cluster { state, selections }
+        Cluster {
+            state,
+            selections,
+            relabelled: None,
+        }
     }
 
-    pub(super) fn apply(&mut self, update: Update) {
+    /// `node` is this node: its pods' labels also decide which policies apply.
+    pub(super) fn apply(&mut self, update: Update, node: &str) {
+        self.note_labels(&update, node);
         let touched: Vec<Key> = match &update {
             Update::Pod(Pod { key, .. }) | Update::PodDeleted(key) => vec![key.clone()],
             Update::Namespace(network_policy::Namespace { name, .. })
@@ -72,6 +80,24 @@ impl Cluster {
                 if self.state.peer_selects(peer, pod) {
                     uids.insert(pod.uid.clone());
                 }
+            }
+        }
+    }
+
+    fn note_labels(&mut self, update: &Update, node: &str) {
+        let (Update::Pod(new), Some(relabelled)) = (update, &mut self.relabelled) else {
+            self.relabelled = None;
+            return;
+        };
+        let labels = new.labels.clone();
+        let old = self.state.pods.get(&new.key).cloned();
+        if new.node == node || old.is_none_or(|old| Pod { labels, ..old } != *new) {
+            self.relabelled = None;
+            return;
+        }
+        for (peer, uids) in &self.selections {
+            if uids.contains(&new.uid) != self.state.peer_selects(peer, new) {
+                relabelled.push((new.key.clone(), peer.clone()));
             }
         }
     }

@@ -23,7 +23,7 @@ use super::watch::Event;
 use super::{BRIDGE_TABLE, FILTER_TABLE, NAME, PolicyConfig};
 use crate::checkpoint::Checkpoint;
 use crate::error::NetworkError;
-use crate::kernel::ruleset::{full, steps};
+use crate::kernel::ruleset::{difference, full, steps};
 use crate::kernel::table_watch::TableWatch;
 use crate::kernel::{conntrack, nft};
 use crate::report::{POLL_PERIOD, report};
@@ -74,7 +74,11 @@ impl Enforcer {
             }
             let is_listed = self.cluster.lock().is_some();
             let mut wake = None;
-            if is_listed || !kernel.is_inherited {
+            if let Some(steps) = self.relabel(&mut kernel, generation) {
+                if !report(check, kernel.amend(steps)).await {
+                    wake = Some(Instant::now() + POLL_PERIOD);
+                }
+            } else if is_listed || !kernel.is_inherited {
                 let plan = self.plan(&mut kernel, generation);
                 // A checkpoint may be missing or stale: it removes no table.
                 let is_due = is_listed || plan.is_some();
@@ -104,7 +108,9 @@ impl Enforcer {
             Event::Snapshot(state) => *cluster = Some(Cluster::new(Arc::new(state))),
             Event::Changes(updates) => {
                 if let Some(cluster) = cluster.as_mut() {
-                    updates.into_iter().for_each(|update| cluster.apply(update));
+                    updates
+                        .into_iter()
+                        .for_each(|update| cluster.apply(update, &self.config.node_name));
                 }
             }
             Event::Unsupported => drop(cluster.get_or_insert_with(|| self.saved())),
@@ -117,6 +123,17 @@ impl Enforcer {
 
     fn saved(&self) -> Cluster {
         Cluster::new(self.checkpoint.load::<Saved>().unwrap_or_default().0)
+    }
+
+    /// The transactions, if only labels of other nodes' pods have changed since the kernel got its plan.
+    fn relabel(&self, kernel: &mut Kernel, generation: u64) -> Option<Vec<String>> {
+        let is_current = kernel.is_exact && kernel.sandboxes.as_ref()?.0 == generation;
+        let plan = kernel.plan.as_mut().filter(|_| is_current)?;
+        let mut cluster = self.cluster.lock();
+        let cluster = cluster.as_mut()?;
+        let relabelled = std::mem::take(cluster.relabelled.as_mut()?);
+        let [before, after] = plan.relabel(cluster, &relabelled);
+        Some(difference(FILTER_TABLE, &before, &after))
     }
 
     fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Plan> {
@@ -223,6 +240,15 @@ impl Kernel {
         *gate.counters.lock() = plan.iter().flat_map(|new| new.counters.clone()).collect();
         (self.plan, self.is_exact, self.is_inherited) = (plan, true, false);
         // The watch will report what was just done: that is no reason for another round.
+        self.notice_own_changes();
+        Ok(())
+    }
+
+    /// Applies what the plan has already. After a failure all rules are replaced.
+    async fn amend(&mut self, steps: Vec<String>) -> Result<(), NetworkError> {
+        self.is_exact = false;
+        self.apply(steps.into_iter()).await?;
+        self.is_exact = true;
         self.notice_own_changes();
         Ok(())
     }

@@ -65,8 +65,55 @@ impl Plan {
         cluster.selections = builder.used;
         plan.bridge = binding::rules(sandboxes, &isolated);
         plan.owners = owners.by_address();
+        cluster.relabelled = Some(Vec::new());
         Some(plan)
     }
+
+    /// Follows changes of other nodes' pods' labels without computing all rules. Gives the elements concerned, before and after.
+    pub(super) fn relabel(
+        &mut self,
+        cluster: &Cluster,
+        relabelled: &[(Key, Peer)],
+    ) -> [Ruleset; 2] {
+        let mut elements = BTreeMap::new();
+        for (key, peer) in relabelled {
+            let Some(pod) = cluster.state.pods.get(key) else {
+                continue;
+            };
+            for ip in pod
+                .ips
+                .iter()
+                .filter(|ip| self.owners.get(ip) == Some(&pod.uid))
+            {
+                let element = (peer_set_name(peer, IpFamily::of(*ip)), ip.to_string());
+                elements.insert(element, cluster.state.peer_selects(peer, pod));
+            }
+        }
+        let [mut before, mut after] = [Ruleset::default(), Ruleset::default()];
+        for ((name, address), is_member) in elements {
+            // There is none for a family that the cluster lacks.
+            let Some(set) = self.filter.sets.get_mut(&name) else {
+                continue;
+            };
+            let was_member = match is_member {
+                true => set.elements.insert(address.clone(), String::new()),
+                false => set.elements.remove(&address),
+            };
+            for (part, has) in [(&mut before, was_member.is_some()), (&mut after, is_member)] {
+                if !part.sets.contains_key(&name) {
+                    part.set(set.kind, &name, &set.specification);
+                }
+                if has {
+                    part.element(&name, address.clone(), String::new());
+                }
+            }
+        }
+        [before, after]
+    }
+}
+
+fn peer_set_name(peer: &Peer, family: IpFamily) -> String {
+    format!("pods-{}-{}", family.nft(), hash(&format!("{peer:?}")))
 }
 
 struct Builder<'a> {
@@ -226,7 +273,7 @@ impl<'a> Builder<'a> {
 
     /// The set of the addresses that a selector matches, which all policies with that selector share.
     fn peer_set(&mut self, peer: &Peer, family: IpFamily) -> String {
-        let name = format!("pods-{}-{}", family.nft(), hash(&format!("{peer:?}")));
+        let name = peer_set_name(peer, family);
         let (filter, state) = (&mut self.plan.filter, self.state);
         if filter.sets.contains_key(&name) {
             return name;

@@ -242,6 +242,17 @@ impl Agent {
         assert!(self.admits("", TIMEOUT), "{:?}", self.health.problems());
     }
 
+    /// Unlike `send`, this leaves the agent's own pods as they are. The first round that ends may have begun before the changes came.
+    fn send_alone(&self, updates: Vec<Update>) {
+        for updates in [updates, Vec::new()] {
+            let enforced = self.gate.enforced.subscribe();
+            self.events
+                .unbounded_send(Event::Changes(updates))
+                .expect("it runs");
+            eventually("a round ends", || enforced.has_changed().expect("it runs"));
+        }
+    }
+
     fn snapshot(&self, objects: &[&Value]) {
         let mut state = State::default();
         for object in objects {
@@ -321,6 +332,6 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
     while !holds() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         #[allow(clippy::disallowed_methods, reason = "the pause between two polls")]
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(2));
     }
 }

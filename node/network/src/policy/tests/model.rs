@@ -320,6 +320,16 @@ fn packets_do_what_the_api_documents() {
         for agent in &agents {
             agent.send(Event::Changes(updates.clone()));
         }
+        if seed % 3 == 0 {
+            // Only the labels of one node's pods change, which the other follows without computing all rules.
+            let mut random = Random(seed << 32 | 1);
+            for pod in &mut world.pods[..3] {
+                pod["metadata"]["labels"] = random.labels();
+            }
+            for agent in &agents {
+                agent.send_alone(world.pods[..3].iter().map(update).collect());
+            }
+        }
         for source in (0..PODS).map(Some).chain([None]) {
             let probes = world.probes(source, seed % 2 == 1);
             for probe in &probes {

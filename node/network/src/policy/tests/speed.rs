@@ -64,8 +64,8 @@ fn cpu_time() -> Duration {
 
 fn time_changes(agent: &Agent, what: &str, change: impl Fn(usize) -> Value) {
     let time = |round| {
-        let (event, begun) = (Event::Changes(vec![update(&change(round))]), Instant::now());
-        agent.send(event);
+        let (updates, begun) = (vec![update(&change(round))], Instant::now());
+        agent.send_alone(updates);
         begun.elapsed()
     };
     let before = cpu_time();
