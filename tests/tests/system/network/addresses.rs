@@ -216,6 +216,8 @@ fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
     let second = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
     nodes[second].kill()?;
     moves_from("killed", second)?;
+    // An agent that is killed may not have saved the latest Services: it needs a master to learn them.
+    master.spawn()?;
     nodes[second].spawn()?;
     eventually("the agent runs", WAIT_TIMEOUT, || {
         Ok(connect(nodes[second].host.address, 10256)?)
