@@ -14,6 +14,14 @@ const JSON: &[&str] = &[
 ];
 const CSI: &str = "proto/csi";
 const CSI_FILES: &[&str] = &["csi", "registration"];
+const KUBELET: &str = "proto/kubelet";
+const KUBELET_FILES: &[&str] = &[
+    "deviceplugin",
+    "podresources",
+    "dra",
+    "dra_v1beta1",
+    "dra_health",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -31,6 +39,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .btree_map(".")
         .compile_protos(&files(CSI, CSI_FILES), &[CSI.to_owned()])?;
+    tonic_prost_build::configure()
+        .btree_map(".")
+        .compile_protos(&files(KUBELET, KUBELET_FILES), &[KUBELET.to_owned()])?;
     Ok(())
 }
 

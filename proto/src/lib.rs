@@ -48,3 +48,28 @@ pub mod csi {
 pub mod pluginregistration {
     tonic::include_proto!("pluginregistration");
 }
+
+/// The device plugin API.
+pub mod deviceplugin {
+    tonic::include_proto!("v1beta1");
+}
+
+/// The pod-resources API, which monitoring agents and network plugins ask.
+pub mod podresources {
+    tonic::include_proto!("v1");
+}
+
+/// What a DRA driver serves on a node.
+pub mod dra {
+    pub mod v1 {
+        tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+    }
+
+    pub mod v1beta1 {
+        tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
+    }
+
+    pub mod health {
+        tonic::include_proto!("v1alpha1");
+    }
+}
