@@ -13,9 +13,9 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::stats::Usage;
 use super::{Context, error_response};
 use crate::node::Machine;
+use crate::stats::Usage;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -31,13 +31,13 @@ fn respond(page: Result<String, tonic::Status>) -> Response {
 
 /// Handles `GET /metrics/resource`, what metrics-server reads.
 pub(super) async fn resource(State(context): State<Context>) -> Response {
-    let usage = Usage::read(&context, false).await;
+    let usage = Usage::read(&context.stats, false).await;
     respond(usage.map(|usage| resource::page(&usage)))
 }
 
 /// Handles `GET /metrics/cadvisor`, what dashboards read.
 pub(super) async fn cadvisor(State(context): State<Context>) -> Response {
-    let usage = Usage::read(&context, false).await;
+    let usage = Usage::read(&context.stats, false).await;
     let data_dir = &context.shared.config.data_dir;
     let machine = Machine::read(data_dir);
     respond(usage.map(|usage| cadvisor::page(&usage, &machine, data_dir)))

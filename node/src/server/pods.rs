@@ -5,7 +5,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::{Context, error_response, stats};
+use super::{Context, error_response};
+use crate::stats;
 
 fn list(items: Value) -> Response {
     let list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items});
@@ -19,7 +20,7 @@ pub(super) async fn desired(State(context): State<Context>) -> Response {
 
 /// Handles `GET /runningpods/`.
 pub(super) async fn running(State(context): State<Context>) -> Response {
-    let pods = match stats::running(&context).await {
+    let pods = match stats::running(&context.stats).await {
         Ok(pods) => pods,
         Err(status) => {
             let message = status.message().to_owned();

@@ -2,15 +2,7 @@
 //!
 //! `usageNanoCores` is measured over a window that ends now; beside it stands how long that was, which a kubelet does not report.
 //!
-//! Upstream: `pkg/kubelet/server/stats`, `pkg/kubelet/stats`.
-
-pub(super) mod group;
-pub(super) mod host;
-mod pressure;
-mod running;
-mod samples;
-mod usage;
-mod volumes;
+//! Upstream: `pkg/kubelet/server/stats`.
 
 use std::path::Path;
 
@@ -26,30 +18,25 @@ use serde_json::{Value, json};
 use super::{Context, error_response};
 use crate::kuberuntime::sandbox_config::log_directory;
 use crate::resources::cgroups::Driver;
-use group::{Group, Memory};
-use host::{Filesystem, HostMemory, Interface};
-use samples::{NODE, Rate, Sample};
-use volumes::{Size, Volume, size_of};
-
-pub(super) use pressure::Pressure;
-pub(super) use running::{Container, Pod, running};
-pub(super) use samples::Samples;
-pub(super) use usage::Usage;
-pub(super) use volumes::Sizes;
+use crate::stats::group::{Group, Memory};
+use crate::stats::host::{self, Filesystem, HostMemory, Interface};
+use crate::stats::samples::{NODE, Rate, Sample};
+use crate::stats::volumes::{Size, Volume, size_of};
+use crate::stats::{Container, Pod, Usage};
 
 /// Handles `GET /stats/summary`, with `only_cpu_and_memory=true` less of it.
 pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Response {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let brief =
         parameters.any(|p| matches!(p, "only_cpu_and_memory=true" | "only_cpu_and_memory=1"));
-    let usage = match Usage::read(&context, !brief).await {
+    let usage = match Usage::read(&context.stats, !brief).await {
         Ok(usage) => usage,
         Err(status) => {
             let message = status.message().to_string();
             return error_response(StatusCode::INTERNAL_SERVER_ERROR, message);
         }
     };
-    let (now, before) = usage.measured(&context).await;
+    let (now, before) = usage.measured(&context.stats).await;
     let images = match brief {
         true => None,
         false => context.shared.cri.image_usage().await.ok(),

@@ -11,9 +11,9 @@ use k8s_openapi::jiff;
 use super::text::{Kind, Labels, Text, count, seconds};
 use crate::images::PAUSE_IMAGE;
 use crate::node::Machine;
-use crate::server::stats::group::{CpuStats, Disk, Group, Memory};
-use crate::server::stats::host::{self, Filesystem, HostMemory, Interface, Traffic};
-use crate::server::stats::{Pod, Pressure, Usage};
+use crate::stats::group::{CpuStats, Disk, Group, Memory};
+use crate::stats::host::{self, Filesystem, HostMemory, Interface, Traffic};
+use crate::stats::{Pod, Pressure, Usage};
 
 /// A cgroup with all that is known of it.
 struct CgroupInfo<'a> {

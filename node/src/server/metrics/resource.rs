@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use k8s_openapi::jiff;
 
 use super::text::{Kind, Text, count, seconds};
-use crate::server::stats::group::Memory;
-use crate::server::stats::host::HostMemory;
-use crate::server::stats::{Container, Pod, Usage};
+use crate::stats::group::Memory;
+use crate::stats::host::HostMemory;
+use crate::stats::{Container, Pod, Usage};
 
 /// Reads one metric of a container; none if it is unknown.
 type Sampler = fn(&ContainerUsage) -> Option<f64>;

@@ -48,7 +48,7 @@ impl Pressure {
     }
 
     /// As `/stats/summary` has it: the kernel's own values.
-    pub(super) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let one = |stall: Stall| json!({"total": stall.total, "avg10": stall.avg10, "avg60": stall.avg60, "avg300": stall.avg300});
         json!({"some": one(self.some), "full": one(self.full)})
     }

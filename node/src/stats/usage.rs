@@ -6,12 +6,12 @@ use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::jiff;
 
+use super::Provider;
 use super::group::{Group, Memory};
 use super::host;
 use super::running::{Container, Pod, running};
 use super::samples::{Counters, MIN_WINDOW, NODE, Sample};
 use super::volumes::{Size, Volume, volumes};
-use crate::server::Context;
 
 /// The pods that run, and how to count what they use.
 pub(crate) struct Usage {
@@ -25,24 +25,21 @@ pub(crate) struct Usage {
 
 impl Usage {
     /// Asks the runtime what runs, and with `disks` how much it has written.
-    pub(in crate::server) async fn read(
-        context: &Context,
-        disks: bool,
-    ) -> Result<Usage, tonic::Status> {
-        let pods = running(context).await?;
+    pub(crate) async fn read(provider: &Provider, disks: bool) -> Result<Usage, tonic::Status> {
+        let pods = running(provider).await?;
         let is_elsewhere = |pod: &Pod| {
             let mut groups = pod.containers.iter().map(|c| pod.group.container(&c.id));
             groups.any(|group| group.cpu_time().is_none())
         };
         let mut runtime = HashMap::new();
         if disks || pods.iter().any(is_elsewhere) {
-            let all = context.shared.cri.list_container_stats(&[]).await?;
+            let all = provider.shared.cri.list_container_stats(&[]).await?;
             let id = |stats: &cri::ContainerStats| stats.attributes.as_ref().map(|a| a.id.clone());
             runtime = all.into_iter().filter_map(|s| Some((id(&s)?, s))).collect();
         }
-        let node = Group::new(&context.shared.cgroups, "/");
+        let node = Group::new(&provider.shared.cgroups, "/");
         let volumes = match disks {
-            true => volumes(context).await,
+            true => volumes(provider).await,
             false => HashMap::new(),
         };
         Ok(Usage {
@@ -116,15 +113,15 @@ impl Usage {
     }
 
     /// CPU time now, and at an earlier moment to measure from.
-    pub(super) async fn measured(&self, context: &Context) -> (Sample, Sample) {
+    pub(crate) async fn measured(&self, provider: &Provider) -> (Sample, Sample) {
         let now = self.sample();
-        context.samples.keep(now.clone());
-        if let Some(before) = context.samples.baseline(now.at) {
+        provider.samples.keep(now.clone());
+        if let Some(before) = provider.samples.baseline(now.at) {
             return (now, before);
         }
         tokio::time::sleep(MIN_WINDOW).await;
         let later = self.sample();
-        context.samples.keep(later.clone());
+        provider.samples.keep(later.clone());
         (later, now)
     }
 }

@@ -12,9 +12,9 @@ use k8s_openapi::api::core::v1;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::Provider;
 use super::host::Filesystem;
 use crate::pod::spec;
-use crate::server::Context;
 use crate::volumes::{Published, Usage};
 
 /// How long a size counts, as the kubelet's `volumeStatsAggPeriod`.
@@ -67,21 +67,21 @@ type Measurement = (Instant, Option<Size>);
 pub(crate) struct Sizes(Arc<Mutex<HashMap<PathBuf, Measurement>>>);
 
 /// The volumes of all pods, by the pods' uids.
-pub(super) async fn volumes(context: &Context) -> HashMap<String, Vec<Volume>> {
-    let pods = context.pods.list();
+pub(super) async fn volumes(provider: &Provider) -> HashMap<String, Vec<Volume>> {
+    let pods = provider.pods.list();
     let mut all: HashMap<String, Vec<Volume>> = pods
         .iter()
         .map(|pod| {
             let uid = spec::uid(pod);
-            let directory = context.shared.volumes.pod_dir(uid);
+            let directory = provider.shared.volumes.pod_dir(uid);
             (uid.to_owned(), list(pod, &directory))
         })
         .collect();
     let mut flat: Vec<&mut Volume> = all.values_mut().flatten().collect();
-    context.sizes.fill(&mut flat).await;
+    provider.sizes.fill(&mut flat).await;
     let published = pods.iter().map(|pod| async {
         let uid = spec::uid(pod);
-        (uid, context.shared.volumes.published(uid).await)
+        (uid, provider.shared.volumes.published(uid).await)
     });
     for (uid, volumes) in join_all(published).await {
         let of_pod = all.entry(uid.to_owned()).or_default();
@@ -190,7 +190,7 @@ impl Sizes {
 }
 
 /// All files below a directory on its own filesystem, itself included. A file with several names counts once.
-pub(super) fn size_of(directory: &Path) -> Size {
+pub(crate) fn size_of(directory: &Path) -> Size {
     let Ok(top) = std::fs::symlink_metadata(directory) else {
         return Size::default();
     };

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1;
 
+use super::Provider;
 use super::group::Group;
 use crate::kuberuntime::labels;
 use crate::pod::spec;
-use crate::server::Context;
 
 /// A pod with running containers.
 #[derive(Debug, Clone)]
@@ -40,13 +40,18 @@ pub(crate) struct Container {
 }
 
 /// Asks the runtime.
-pub(in crate::server) async fn running(context: &Context) -> Result<Vec<Pod>, tonic::Status> {
-    let cri = &context.shared.cri;
+pub(crate) async fn running(provider: &Provider) -> Result<Vec<Pod>, tonic::Status> {
+    let cri = &provider.shared.cri;
     let (sandboxes, containers) =
         tokio::try_join!(cri.list_sandboxes(&[]), cri.list_containers(&[]))?;
-    let cgroups = &context.shared.cgroups;
+    let cgroups = &provider.shared.cgroups;
     let group = |pod: &v1::Pod| Group::new(cgroups, &cgroups.pod_parent(pod));
-    Ok(arrange(&context.pods.list(), sandboxes, &containers, group))
+    Ok(arrange(
+        &provider.pods.list(),
+        sandboxes,
+        &containers,
+        group,
+    ))
 }
 
 fn arrange(
