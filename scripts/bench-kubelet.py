@@ -1,0 +1,165 @@
+#!/usr/bin/env python3
+"""Measures the node agent beside the kubelet; see docs/benchmarks.md. As root:
+
+    scripts/sandbox.sh scripts/bench-kubelet.py XEBEC [KUBELET] [--pods 110] [--rest 120]
+
+One master without a node holds the pods, which are bound to their node from the start. The agent runs first. The kubelet then gets the
+same containerd, with the configuration, the CNI plugins and the images that the agent has left. Xebec's process is also the service proxy.
+"""
+import argparse
+import glob
+import importlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+
+sys.dont_write_bytecode = True
+proxy = importlib.import_module("bench-proxy")
+Api, MASTER, running, sh, wait = proxy.Api, proxy.MASTER, proxy.running, proxy.sh, proxy.wait
+
+PODS = "/api/v1/namespaces/default/pods"
+IMAGE = "xebec-example:1"
+KUBELET_SYSCTLS = {
+    "vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/panic": 10, "kernel/panic_on_oops": 1,
+    "kernel/keys/root_maxkeys": 1000000, "kernel/keys/root_maxbytes": 25000000,
+}
+
+
+def get(kubeconfig, path):
+    connection = Api(kubeconfig).connection
+    connection.request("GET", path)
+    return connection.getresponse()
+
+
+def is_ready(item):
+    conditions = [] if item["kind"] == "Status" else item.get("status", {}).get("conditions", [])
+    return any(c["type"] == "Ready" and c["status"] == "True" for c in conditions)
+
+
+def start_pods(kubeconfig, node, names):
+    """Seconds from the first request until the API shows each pod Ready."""
+    events, api, begun = get(kubeconfig, f"{PODS}?watch=1&timeoutSeconds=1800"), Api(kubeconfig), time.monotonic()
+    for name in names:
+        container = {"name": "web", "image": IMAGE, "resources": {"requests": {"cpu": "1m", "memory": "4Mi"}}}
+        api.send("POST", PODS, {"metadata": {"name": name}, "spec": {"nodeName": node, "containers": [container]}})
+    times = {}
+    for line in events:
+        pod = json.loads(line)["object"]
+        assert pod.get("status", {}).get("phase") != "Failed", pod["status"]
+        if is_ready(pod):
+            times.setdefault(pod["metadata"]["name"], time.monotonic() - begun)
+        if len(times) == len(names):
+            return sorted(times.values())
+    raise TimeoutError("the pods")
+
+
+def delete_pods(kubeconfig):
+    Api(kubeconfig).send("DELETE", PODS, {})
+    wait("the end of the pods", lambda: not json.load(get(kubeconfig, PODS))["items"], 1)
+
+
+def cpu_seconds(pid):
+    """Of the process and of the children that have ended."""
+    fields = open(f"/proc/{pid}/stat").read().rsplit(")", 1)[1].split()
+    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+
+
+def memory(pid, field):
+    return int(re.search(field + r":\s*(\d+)", open(f"/proc/{pid}/status").read())[1]) / 1024
+
+
+def measure(node, pid, kubeconfig, options):
+    wait("the node", lambda: is_ready(json.load(get(kubeconfig, f"/api/v1/nodes/{node}"))))
+    # The first pod waits for its image, and for the bridge.
+    start_pods(kubeconfig, node, ["first"])
+    delete_pods(kubeconfig)
+    containerd = int(subprocess.check_output(["pgrep", "--exact", "--oldest", "containerd"]))
+    before = cpu_seconds(pid)
+    times = start_pods(kubeconfig, node, [f"pod-{i}" for i in range(options.pods)])
+    result = {"all pods Ready, s": times[-1], "half of them Ready, s": times[len(times) // 2], "CPU until then, s": cpu_seconds(pid) - before}
+    time.sleep(options.rest / 2)
+    before = {what: cpu_seconds(process) for what, process in (("CPU", pid), ("containerd's CPU", containerd))}
+    time.sleep(options.rest)
+    for (what, used), process in zip(before.items(), (pid, containerd)):
+        result[f"{what} at rest, millicores"] = 1000 * (cpu_seconds(process) - used) / options.rest
+    result["resident memory at rest, MiB"] = memory(pid, "VmRSS")
+    result["of which anonymous, MiB"] = memory(pid, "RssAnon")
+    for what, value in result.items():
+        print(f"{node:12}{what:40}{value:10.1f}", flush=True)
+    delete_pods(kubeconfig)
+
+
+def run_agent(options, folder, kubeconfig):
+    os.makedirs(f"{folder}/node/agent/images")
+    sh(f"'{os.path.dirname(os.path.abspath(__file__))}/build-example-image.sh' '{folder}/node/agent/images/example.tar'")
+    token = subprocess.check_output([options.xebec, "token", "create", "--kubeconfig", kubeconfig], text=True).strip()
+    command = [options.xebec, "agent", "--data-dir", f"{folder}/node", "--node-name", "xebec", "--node-ip", MASTER]
+    command += ["--server", f"https://{MASTER}:6443"]
+    try:
+        with running(command, f"{folder}/xebec.log", env={**os.environ, "XEBEC_TOKEN": token}) as process:
+            measure("xebec", process.pid, kubeconfig, options)
+            shutil.copytree(cni_directory(folder), f"{folder}/cni")
+    finally:
+        subprocess.run([options.xebec, "halt", "--data-dir", f"{folder}/node"], capture_output=True)
+
+
+def cni_directory(folder):
+    return re.search(r'conf_dir = "(.*)"', open(f"{folder}/node/agent/containerd/config.toml").read())[1]
+
+
+def run_kubelet(options, folder, kubeconfig):
+    shutil.copytree(f"{folder}/cni", cni_directory(folder), dirs_exist_ok=True)
+    runtime = f"{folder}/node/agent/containerd"
+    with open(f"{folder}/kubelet.json", "w") as file:
+        # Upstream's defaults, but for what the sandbox cannot give: swap, cgroups and capabilities are the host's.
+        json.dump({
+            "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+            "containerRuntimeEndpoint": f"unix://{runtime}/containerd.sock", "clusterDNS": ["10.43.0.10"], "clusterDomain": "cluster.local",
+            "failSwapOn": False, "failCgroupV1": False, "oomScoreAdj": 0,
+        }, file)
+    command = [options.kubelet, "--config", f"{folder}/kubelet.json", "--kubeconfig", kubeconfig, "--hostname-override", "kubelet"]
+    command += ["--node-ip", MASTER, "--root-dir", f"{folder}/kubelet", "--cert-dir", f"{folder}/kubelet/pki"]
+    # The sandbox keeps the host's sysctls read-only, so the kubelet is shown files that have what it would write.
+    for name, value in KUBELET_SYSCTLS.items():
+        sh(f"file=$(mktemp); echo {value} >$file; mount -n --bind $file /proc/sys/{name}")
+    # cAdvisor looks for containerd at its usual place.
+    sh(f"rm -f '{runtime}/containerd.sock'; mkdir -p /run/containerd; ln -sf '{runtime}/containerd.sock' /run/containerd/")
+    with running(["containerd", "--config", f"{runtime}/config.toml"], f"{folder}/containerd.log"):
+        wait("containerd", lambda: os.path.exists(f"{runtime}/containerd.sock"))
+        with running(command, f"{folder}/kubelet.log") as process:
+            measure("kubelet", process.pid, kubeconfig, options)
+
+
+def main(options, folder):
+    sh(f"ip address add {MASTER}/32 dev eth0")
+    kubeconfig = f"{folder}/master/server/admin.kubeconfig"
+    master = [options.xebec, "server", "--disable-agent", "--data-dir", f"{folder}/master", "--advertise-address", MASTER]
+    with running(master, f"{folder}/master.log"):
+        status = [options.xebec, "status", "--check", "api", "--kubeconfig", kubeconfig]
+        wait("the master", lambda: subprocess.run(status, capture_output=True).returncode == 0)
+        run_agent(options, folder, kubeconfig)
+        if options.kubelet:
+            run_kubelet(options, folder, kubeconfig)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("xebec")
+    parser.add_argument("kubelet", nargs="?")
+    parser.add_argument("--pods", type=int, default=110)
+    parser.add_argument("--rest", type=int, default=120, help="seconds over which the CPU at rest is measured, after half as many to settle")
+    arguments = parser.parse_args()
+    if "XEBEC_SANDBOX" not in os.environ:
+        parser.error("run it as root in scripts/sandbox.sh: it changes the network and the cgroups")
+    # The sandbox removes it.
+    directory = tempfile.mkdtemp(prefix="bench-")
+    try:
+        main(arguments, directory)
+    except BaseException:
+        subprocess.run(["tail", "--lines=20", *glob.glob(f"{directory}/*.log")], stdout=sys.stderr)
+        raise
