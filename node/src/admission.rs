@@ -9,6 +9,7 @@
 mod admitter;
 mod fit;
 mod platform;
+mod preemption;
 mod pressure;
 mod sysctls;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::cri::runtime_features::RuntimeFeatures;
+use crate::devices::Capacities;
 pub(crate) use admitter::Admitter;
 pub use sysctls::UnsafeSysctls;
 pub(crate) use sysctls::{Allowlist, normal_name};
@@ -52,6 +54,8 @@ pub(crate) struct AdmitAttributes<'a> {
     pub(crate) node: &'a Node,
     /// What the machine itself gives to pods: thousandths of a CPU, else whole units.
     pub(crate) allocatable: &'a BTreeMap<String, i64>,
+    /// What device plugins offer.
+    pub(crate) devices: &'a Capacities,
     /// The other pods that the node has taken, with what they were promised.
     pub(crate) others: &'a [Arc<Pod>],
     pub(crate) runtime_features: &'a RuntimeFeatures,
@@ -71,7 +75,7 @@ const CHECKS: [Check; 6] = [
     platform::app_armor,
 ];
 
-/// Whether the node takes the pod; the first check that fails says why not.
+/// Whether the node takes the pod; the first check that fails says why not. A critical pod may still have to preempt others.
 pub(crate) fn admit(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
     CHECKS.iter().try_for_each(|check| check(pod, attributes))
 }

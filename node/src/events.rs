@@ -5,7 +5,7 @@
 //! Upstream: `staging/src/k8s.io/client-go/tools/record`, `pkg/kubelet/events`.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
@@ -37,6 +37,7 @@ struct PendingEvent {
     warning: bool,
     reason: Cow<'static, str>,
     message: String,
+    annotations: Option<BTreeMap<String, String>>,
     at: Timestamp,
 }
 
@@ -77,13 +78,17 @@ impl Recorder {
         reason: Cow<'static, str>,
         message: String,
     ) {
-        let pending = PendingEvent {
+        self.push(PendingEvent {
             object,
             warning,
             reason,
             message,
+            annotations: None,
             at: Timestamp::now(),
-        };
+        });
+    }
+
+    fn push(&self, pending: PendingEvent) {
         if let Err(error) = self.queue.try_send(pending) {
             tracing::debug!(%error, "dropped an Event");
         }
@@ -111,6 +116,24 @@ impl Recorder {
     ) {
         let about = pod_reference(pod, container);
         self.pending(about, true, reason.into(), message.into());
+    }
+
+    /// Warns about a pod, with details for programs.
+    pub(crate) fn annotated_warning(
+        &self,
+        pod: &Pod,
+        reason: &'static str,
+        message: String,
+        annotations: BTreeMap<String, String>,
+    ) {
+        self.push(PendingEvent {
+            object: pod_reference(pod, None),
+            warning: true,
+            reason: reason.into(),
+            message,
+            annotations: Some(annotations).filter(|all| !all.is_empty()),
+            at: Timestamp::now(),
+        });
     }
 
     /// Warns about a Service, given by namespace and name.
@@ -275,6 +298,7 @@ impl Sender {
             metadata: ObjectMeta {
                 name: Some(name.into()),
                 namespace: Some(namespace),
+                annotations: pending.annotations.clone(),
                 ..Default::default()
             },
             involved_object: pending.object.clone(),

@@ -3,7 +3,6 @@
 //! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 
 mod disk;
-mod eviction;
 mod heartbeat;
 pub(crate) mod kernel_settings;
 mod key;
@@ -14,8 +13,6 @@ mod registration;
 mod status;
 
 pub(crate) use disk::probe_disk;
-pub use eviction::EvictionHard;
-pub(crate) use eviction::{Resource, Supply};
 pub(crate) use heartbeat::{Heartbeat, REPORT_PERIOD, STATUS_UPDATE_PERIOD};
 pub use key::{NameTaken, NodeKey};
 pub(crate) use lease::{DURATION_SECONDS, LeaseHolder};

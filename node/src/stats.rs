@@ -7,6 +7,7 @@
 pub(crate) mod group;
 pub(crate) mod host;
 mod pressure;
+mod process;
 mod running;
 pub(crate) mod samples;
 mod usage;

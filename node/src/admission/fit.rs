@@ -8,6 +8,7 @@ use corev1_helpers::{pod_matches_node, pod_tolerates};
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, ResourceRequirements};
 
 use super::{AdmitAttributes, Rejection};
+use crate::devices::is_backed_by_dra;
 use crate::pod::spec;
 use crate::resources::{amount, requested};
 
@@ -16,22 +17,23 @@ pub(super) const TAINTS: &str = "TaintToleration";
 
 pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
     let others = attributes.others;
-    let pods = i64::try_from(others.len()).unwrap_or(i64::MAX);
-    check_resource("pods", 1, pods, attributes)?;
-    for name in names(pod) {
-        let used = others.iter().map(|other| requested(other, &name));
-        let used = used.fold(0, i64::saturating_add);
-        check_resource(&name, requested(pod, &name), used, attributes)?;
+    if !spec::is_critical(pod)
+        && let Some(short) = shortfalls(pod, attributes).next()
+    {
+        let message = format!(
+            "Node didn't have enough resource: {}, requested: {}, used: {}, capacity: {}",
+            short.name, short.requested, short.used, short.capacity
+        );
+        return Err(Rejection::new(&format!("OutOf{}", short.name), message));
     }
     let failed = |name: &str, why: &str| {
         let message = format!("Predicate {name} failed: node(s) {why}");
         Err(Rejection::new(name, message))
     };
-    if pod
-        .spec
-        .as_ref()
-        .is_some_and(|spec| !pod_matches_node(spec, attributes.node))
-    {
+    // A static pod may come before the Node, and its labels, are known.
+    let is_known = attributes.node.metadata.name.is_some();
+    let matches = |spec| pod_matches_node(spec, attributes.node);
+    if is_known && !pod.spec.as_ref().is_none_or(matches) {
         return failed(AFFINITY, "didn't match Pod's node affinity/selector");
     }
     let taken: Vec<&ContainerPort> = others.iter().flat_map(|other| host_ports(other)).collect();
@@ -43,7 +45,8 @@ pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), R
     }
     let taints = attributes.node.spec.iter();
     let mut taints = taints.flat_map(|s| s.taints.iter().flatten());
-    if taints.any(|taint| taint.effect == "NoExecute" && !pod_tolerates(pod, taint)) {
+    let is_tainted = taints.any(|taint| taint.effect == "NoExecute" && !pod_tolerates(pod, taint));
+    if is_tainted && !spec::is_static(pod) {
         return failed(TAINTS, "had taints that the pod didn't tolerate");
     }
     Ok(())
@@ -69,31 +72,57 @@ fn names(pod: &Pod) -> Vec<String> {
         .collect()
 }
 
-fn check_resource(
-    name: &str,
-    requested: i64,
-    used: i64,
+/// A resource of which the node has too little.
+pub(super) struct Shortfall {
+    pub(super) name: String,
+    pub(super) requested: i64,
+    pub(super) used: i64,
+    pub(super) capacity: i64,
+}
+
+/// What a pod takes of a resource of the node.
+pub(super) fn share(pod: &Pod, name: &str) -> i64 {
+    match name {
+        "pods" => 1,
+        _ if is_backed_by_dra(pod, name) => 0,
+        _ => requested(pod, name),
+    }
+}
+
+/// In the kubelet's order.
+pub(super) fn shortfalls(
+    pod: &Pod,
     attributes: &AdmitAttributes<'_>,
-) -> Result<(), Rejection> {
-    let order = || {
+) -> impl Iterator<Item = Shortfall> {
+    let names = ["pods".to_owned()].into_iter().chain(names(pod));
+    names.filter_map(move |name| {
+        let used = attributes.others.iter().map(|other| share(other, &name));
+        let used = used.fold(0, i64::saturating_add);
+        let (requested, capacity) = (share(pod, &name), capacity(&name, attributes)?);
+        (requested > 0 && requested > capacity.saturating_sub(used)).then_some(Shortfall {
+            name,
+            requested,
+            used,
+            capacity,
+        })
+    })
+}
+
+/// None for a resource that the node does not count.
+fn capacity(name: &str, attributes: &AdmitAttributes<'_>) -> Option<i64> {
+    if let Some(devices) = attributes.devices.get(name) {
+        // Without its plugin, the pod waits for it.
+        let healthy = i64::try_from(devices.healthy).unwrap_or(i64::MAX);
+        return devices.registered.then_some(healthy);
+    }
+    let of_object = || {
         let all = attributes.node.status.as_ref()?.allocatable.as_ref()?;
         Some(amount(name, all.get(name)?))
     };
     let own = attributes.allocatable.get(name).copied();
     // What no node knows belongs to the cluster, and its scheduler has counted it.
     let of_cluster = name.contains('/') && !name.contains("kubernetes.io/");
-    let capacity = match own.or_else(order) {
-        Some(capacity) => capacity,
-        None if of_cluster => return Ok(()),
-        None => 0,
-    };
-    if requested == 0 || requested <= capacity.saturating_sub(used) {
-        return Ok(());
-    }
-    let message = format!(
-        "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-    );
-    Err(Rejection::new(&format!("OutOf{name}"), message))
+    own.or_else(of_object).or((!of_cluster).then_some(0))
 }
 
 /// Ports of the node that the pod has as long as it runs.

@@ -32,6 +32,7 @@ fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
         allocatable: &amounts
             .map(|(name, amount)| (name.to_string(), amount))
             .into(),
+        devices: &Capacities::new(),
         others: &[Arc::new(self::pod(json!({ "containers": other })))],
         runtime_features: &RuntimeFeatures {
             supplemental_groups_policy: features.then_some(true),
@@ -248,5 +249,57 @@ fn settings_that_nobody_can_allow() {
     let form = r"must have at most 253 characters and match regex ([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
     for bad in ["net.*.x", "Net.core", "net..core", "net.core.", "*.*"] {
         check(bad, &format!("sysctl \"{bad}\" {form}"));
+    }
+}
+
+/// The pods that one of this priority ends on a node with 1000 bytes, for its request.
+fn preempted(priority: i32, bytes: u64) -> String {
+    let with = |name: &str, priority: i32, resources: Value| {
+        let containers = json!([{"name": "c", "resources": resources}]);
+        let mut pod = pod(json!({"priority": priority, "containers": containers}));
+        pod.metadata.name = Some(name.into());
+        Arc::new(pod)
+    };
+    let asks = |bytes: u64| json!({"requests": {"memory": bytes.to_string()}});
+    let guaranteed = json!({"limits": {"memory": "300", "cpu": "1"}});
+    let attributes = AdmitAttributes {
+        node: &Node::default(),
+        allocatable: &[("memory".into(), 1000), ("pods".into(), 6)].into(),
+        devices: &Capacities::new(),
+        others: &[
+            with("best-effort", 0, json!({})),
+            with("large", 0, asks(200)),
+            with("small", 100, asks(100)),
+            with("guaranteed", 0, guaranteed),
+            with("critical", 2_000_000_000, asks(300)),
+        ],
+        runtime_features: &RuntimeFeatures::default(),
+        app_armor: false,
+        sysctls: &Allowlist::new("6.1.0", &UnsafeSysctls::default()),
+    };
+    let pod = with("new", priority, asks(bytes));
+    match admit(&pod, &attributes).and_then(|()| preemption::victims(&pod, &attributes)) {
+        Ok(victims) => {
+            let names = victims.iter().map(|(pod, _)| crate::pod::spec::name(pod));
+            names.collect::<Vec<_>>().join(" ")
+        }
+        Err(rejection) => rejection.reason,
+    }
+}
+
+#[test]
+fn a_critical_pod_preempts_as_little_as_it_can() {
+    let (cluster_critical, node_critical) = (2_000_000_000, 2_000_001_000);
+    for (priority, bytes, expected) in [
+        (1000, 200, "OutOfmemory"),
+        (cluster_critical, 100, ""),
+        (cluster_critical, 200, "small"),
+        (cluster_critical, 300, "large"),
+        (cluster_critical, 400, "small large"),
+        (cluster_critical, 401, "small guaranteed"),
+        (cluster_critical, 701, "UnexpectedAdmissionError"),
+        (node_critical, 500, "small critical"),
+    ] {
+        assert_eq!(preempted(priority, bytes), expected, "{priority} {bytes}");
     }
 }

@@ -1,13 +1,16 @@
-//! The check `disk`: free bytes and inodes where the data directory is. DiskPressure follows the same rule.
+//! The check `disk`: free bytes and inodes where the data directory is. While it fails, DiskPressure is True, also before the
+//! eviction manager runs.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::eviction::{EvictionHard, Resource};
-use super::machine::Free;
-use crate::config::AgentConfig;
+use disk_space::DiskSpace;
 
-const PERIOD: Duration = Duration::from_secs(2);
+use crate::config::AgentConfig;
+use crate::eviction::{Signal, Thresholds};
+
+const PERIOD: Duration = Duration::from_secs(5);
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// With less than this no pod starts, whatever `--eviction-hard` says.
 const MIN_FREE_BYTES: u64 = 4 << 20;
@@ -15,14 +18,17 @@ const MIN_FREE_INODES: u64 = 64;
 const FIX: &str = "delete pods, images or files on that filesystem, or enlarge it";
 
 /// What the disk is short of, if of anything. The text stays the same while the amounts change.
-pub(super) fn shortage(eviction: &EvictionHard, free: &Free) -> Option<String> {
-    let bytes = eviction.least(Resource::Disk, free.disk.all);
-    let inodes = eviction.least(Resource::Inodes, free.inodes.all);
+pub(super) fn shortage_at(hard: &Thresholds, path: &Path) -> Option<String> {
+    shortage(hard, DiskSpace::of(path).ok()?)
+}
+
+fn shortage(hard: &Thresholds, disk: DiskSpace) -> Option<String> {
+    let bytes = hard.of(Signal::NodeFs, disk.bytes.total);
+    let inodes = hard.of(Signal::NodeFsInodes, disk.inodes.total);
     let (bytes, inodes) = (bytes.max(MIN_FREE_BYTES), inodes.max(MIN_FREE_INODES));
-    // Some filesystems count no inodes.
-    if free.disk.all > 0 && free.disk.free < bytes {
+    if disk.bytes.total > 0 && disk.bytes.available < bytes {
         Some(format!("less than {} MiB are free", bytes >> 20))
-    } else if free.inodes.all > 0 && free.inodes.free < inodes {
+    } else if disk.available_inodes() < inodes {
         Some(format!("fewer than {inodes} inodes are free"))
     } else {
         None
@@ -35,12 +41,12 @@ pub(crate) async fn probe_disk(config: Arc<AgentConfig>) {
     let probe = || {
         let config = config.clone();
         async move {
-            let directory = config.data_dir.clone();
-            let free = tokio::task::spawn_blocking(move || Free::read(&directory)).await;
-            match shortage(&config.eviction_hard, &free.unwrap_or_default()) {
-                Some(short) => Err(format!("{short} in {}", config.data_dir.display())),
-                None => Ok(()),
-            }
+            let look = move || {
+                let short = shortage_at(&config.kubelet.eviction_hard, &config.data_dir)?;
+                Some(format!("{short} in {}", config.data_dir.display()))
+            };
+            let cause = tokio::task::spawn_blocking(look).await;
+            cause.ok().flatten().map_or(Ok(()), Err)
         }
     };
     check.probe(PERIOD, STAT_TIMEOUT, probe).await;
@@ -49,23 +55,23 @@ pub(crate) async fn probe_disk(config: Arc<AgentConfig>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Supply;
 
     #[test]
     fn bytes_and_inodes_count_with_and_without_thresholds() {
         let check = |thresholds: &str, mebibytes: u64, (free, all), expected: Option<&str>| {
-            let free = Free {
-                disk: Supply {
-                    free: mebibytes << 20,
-                    all: 1000 << 20,
-                },
-                inodes: Supply { free, all },
-                ..Free::default()
+            let usage = |available, total| disk_space::Usage {
+                total,
+                free: available,
+                available,
             };
-            let found = shortage(&thresholds.parse().unwrap(), &free);
+            let disk = DiskSpace {
+                bytes: usage(mebibytes << 20, 1000 << 20),
+                inodes: usage(free, all),
+            };
+            let found = shortage(&thresholds.parse().unwrap(), disk);
             assert_eq!(found.as_deref(), expected);
         };
-        let usual = EvictionHard::DEFAULT;
+        let usual = Thresholds::DEFAULT_HARD;
         check(usual, 50, (500, 10_000), None);
         check(usual, 49, (500, 10_000), Some("less than 50 MiB are free"));
         check(

@@ -14,16 +14,19 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::machine::{Free, Machine};
+use super::disk::shortage_at;
+use super::machine::Machine;
 use super::readiness::{self, Grace};
 use super::registration::Registration;
-use super::status::{self, RuntimeView};
+use super::status::{self, LocalState, RuntimeView};
 use crate::agent::healthz::STARTUP;
 use crate::api;
 use crate::config::AgentConfig;
 use crate::cri::Cri;
 use crate::cri::runtime_features::{self, RuntimeFeatures};
+use crate::devices::Capacities;
 use crate::events::Recorder;
+use crate::eviction::Conditions;
 
 /// How often the node status is computed, as the kubelet's `nodeStatusUpdateFrequency`.
 pub(crate) const STATUS_UPDATE_PERIOD: Duration = Duration::from_secs(10);
@@ -50,6 +53,8 @@ pub(crate) struct Heartbeat {
     /// What the runtime can do: kept true here.
     pub(crate) runtime_features: runtime_features::SharedFeatures,
     pub(crate) registration: watch::Receiver<Registration>,
+    pub(crate) conditions: Conditions,
+    pub(crate) devices: watch::Receiver<Capacities>,
 }
 
 /// What is remembered from one look to the next.
@@ -68,11 +73,22 @@ impl Heartbeat {
     /// Never returns.
     pub(crate) async fn run(mut self) {
         let (mut memory, started) = (Memory::default(), Instant::now());
+        let mut pressures = self.conditions.subscribe();
+        let mut shutdown = self.config.shutdown.subscribe();
         loop {
             let problems = self.config.health.problems();
+            let local = LocalState {
+                pressures: pressures.borrow_and_update().clone(),
+                disk_shortage: shortage_at(
+                    &self.config.kubelet.eviction_hard,
+                    &self.config.data_dir,
+                ),
+                devices: self.devices.borrow_and_update().clone(),
+                is_shutting_down: *shutdown.borrow_and_update(),
+            };
             let node = self.registration.borrow_and_update().node();
             let settled = match node {
-                Some(node) => self.update(node, &problems, &mut memory).await,
+                Some(node) => self.update(node, &problems, &local, &mut memory).await,
                 None => true,
             };
             let period = match settled {
@@ -87,12 +103,21 @@ impl Heartbeat {
                 () = sleep(period - MIN_UPDATE_INTERVAL) => {}
                 () = self.config.health.changed_from(&problems) => {}
                 Ok(()) = self.registration.changed() => {}
+                Ok(()) = self.devices.changed() => {}
+                Ok(()) = pressures.changed() => {}
+                Ok(()) = shutdown.changed() => {}
             }
         }
     }
 
     /// Whether the node is Ready, and the API knows all of its status.
-    async fn update(&self, seen: Arc<Node>, problems: &[Problem], memory: &mut Memory) -> bool {
+    async fn update(
+        &self,
+        seen: Arc<Node>,
+        problems: &[Problem],
+        local: &LocalState,
+        memory: &mut Memory,
+    ) -> bool {
         let is_recent = memory
             .written
             .as_ref()
@@ -107,14 +132,14 @@ impl Heartbeat {
         }
         let now = Timestamp::now();
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
-        let free = Free::read(&self.config.data_dir);
         memory.runtime.failed_checks = readiness::causes(problems);
         let (config, runtime) = (&self.config, &memory.runtime);
-        let status = status::status(config, &self.machine, &free, runtime, &stored, now);
+        let status = status::status(config, &self.machine, local, runtime, &stored, now);
 
         let starting = problems.iter().any(|problem| problem.check == STARTUP);
         let ready = is_ready(&status);
-        if memory.grace.covers(!ready, starting, Instant::now()) && is_ready(&stored) {
+        let is_covered = memory.grace.covers(!ready, starting, Instant::now());
+        if is_covered && is_ready(&stored) && !local.is_shutting_down {
             return false;
         }
         let is_written = memory.written.as_ref().is_some_and(|(written, at)| {
@@ -229,7 +254,7 @@ fn patch(status: &NodeStatus, stored: &NodeStatus) -> Value {
     if let Some(addresses) = patch["addresses"].as_array_mut() {
         addresses.push(json!({"$patch": "replace"}));
     }
-    for (name, amount) in status::extended_changes(stored) {
+    for (name, amount) in status::extended_changes(status, stored) {
         patch["allocatable"][name] = json!(amount);
     }
     patch

@@ -5,13 +5,16 @@ use std::path::Path;
 
 use disk_space::DiskSpace;
 
-use super::eviction::{EvictionHard, Resource, Supply};
-use crate::config::Reserve;
+use crate::config::AgentConfig;
+use crate::eviction::Resource;
+use crate::resources::reserved::Reservations;
+use crate::stats::host::{self, HostMemory};
 
 /// Facts about the machine that do not change while it runs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Machine {
     pub(crate) cpus: u64,
+    /// In a container, no more than its limit.
     pub(crate) memory_bytes: u64,
     pub(crate) disk_bytes: u64,
     /// Bytes of huge pages, by page size as Kubernetes names it: `2Mi`.
@@ -24,31 +27,11 @@ pub(crate) struct Machine {
     pub(crate) architecture: &'static str,
 }
 
-/// What is free now.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Free {
-    pub(crate) memory: Supply,
-    pub(crate) disk: Supply,
-    pub(crate) inodes: Supply,
-    pub(crate) processes: Supply,
-}
-
 fn read(path: &str) -> String {
     std::fs::read_to_string(path)
         .unwrap_or_default()
         .trim()
         .to_string()
-}
-
-fn meminfo(key: &str) -> u64 {
-    let text = read("/proc/meminfo");
-    let line = text
-        .lines()
-        .find_map(|l| l.strip_prefix(key)?.strip_prefix(':'));
-    let kilobytes: u64 = line
-        .and_then(|l| l.split_whitespace().next()?.parse().ok())
-        .unwrap_or(0);
-    kilobytes * 1024
 }
 
 impl Machine {
@@ -60,8 +43,8 @@ impl Machine {
         let disk = DiskSpace::of(path).ok();
         let machine_id = [read("/etc/machine-id"), read("/var/lib/dbus/machine-id")];
         Machine {
-            cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
-            memory_bytes: meminfo("MemTotal"),
+            cpus: crate::cpu_manager::usable_cpus().len() as u64,
+            memory_bytes: host::memory_limit().unwrap_or_else(|| HostMemory::read().total),
             disk_bytes: disk.map_or(0, |d| d.bytes.total),
             huge_pages: huge_pages(),
             machine_id: machine_id
@@ -110,50 +93,14 @@ fn huge_pages() -> BTreeMap<String, u64> {
     entries.filter_map(one).collect()
 }
 
-impl Free {
-    /// What is free now, on the filesystem at `path`.
-    pub(crate) fn read(path: &Path) -> Free {
-        let disk = DiskSpace::of(path).ok();
-        // `loadavg`'s fourth field is running/all.
-        let load = read("/proc/loadavg");
-        let processes = load
-            .split_whitespace()
-            .nth(3)
-            .and_then(|f| f.split('/').nth(1)?.parse().ok())
-            .unwrap_or(0);
-        let process_limit: u64 = read("/proc/sys/kernel/pid_max").parse().unwrap_or(0);
-        Free {
-            memory: Supply {
-                free: meminfo("MemAvailable"),
-                all: meminfo("MemTotal"),
-            },
-            disk: disk.map_or_else(Supply::default, |d| Supply {
-                free: d.bytes.available,
-                all: d.bytes.total,
-            }),
-            inodes: disk.map_or_else(Supply::default, |d| Supply {
-                free: d.inodes.available,
-                all: d.inodes.total,
-            }),
-            processes: Supply {
-                free: process_limit.saturating_sub(processes),
-                all: process_limit,
-            },
-        }
-    }
-}
-
 /// What pods may use: millicores, bytes of memory, bytes of disk.
 ///
-/// What must stay free is not for pods, as the kubelet counts.
-pub(crate) fn allocatable(
-    machine: &Machine,
-    reserve: &Reserve,
-    eviction: &EvictionHard,
-) -> (u64, u64, u64) {
-    let left = |resource, all, reserved| {
-        let held_back = eviction.least(resource, all) + reserved;
-        u64::saturating_sub(all, held_back)
+/// What is reserved, and what must stay free, is not for pods, as the kubelet counts.
+pub(crate) fn allocatable(machine: &Machine, config: &AgentConfig) -> (u64, u64, u64) {
+    let reserve = Reservations::of(config, machine).total();
+    let left = |resource, all: u64, reserved: u64| {
+        let threshold = config.kubelet.eviction_hard.least(resource, all);
+        all.saturating_sub(reserved).saturating_sub(threshold)
     };
     (
         (machine.cpus * 1000).saturating_sub(reserve.cpu_millis),

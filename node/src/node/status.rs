@@ -2,8 +2,11 @@
 //!
 //! Upstream: `pkg/kubelet/nodestatus`.
 
-use std::collections::BTreeMap;
+mod conditions;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use corev1_helpers::quantity::value;
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
@@ -11,15 +14,14 @@ use k8s_openapi::api::core::v1::{
     NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
 
-use super::disk::shortage;
-use super::eviction::{EvictionHard, Resource};
-use super::machine::{Free, Machine, allocatable};
+use super::machine::{Machine, allocatable};
 use crate::config::AgentConfig;
 use crate::containerd::{PROVIDER_BIN_DIR, PROVIDER_CONF_DIR};
 use crate::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
+use crate::devices::Capacities;
+use crate::eviction::Pressure;
 
 /// The version that the node reports: the Kubernetes that it behaves as, and which agent it is.
 pub(crate) const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
@@ -27,6 +29,23 @@ pub(crate) const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_P
 const MAX_IMAGES: usize = 50;
 /// The most names that a status lists of one image.
 const MAX_NAMES_PER_IMAGE: usize = 5;
+
+/// What upstream's scheduler and admission of resizes look for before they give a node such a pod. Sorted.
+const DECLARED_FEATURES: [&str; 3] = [
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+];
+
+/// What the agent's other parts say of the node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LocalState {
+    pub(super) pressures: BTreeSet<Pressure>,
+    /// What the data directory's filesystem is short of now.
+    pub(super) disk_shortage: Option<String>,
+    pub(super) devices: Capacities,
+    pub(super) is_shutting_down: bool,
+}
 
 /// What the runtime says of itself.
 #[derive(Debug, Clone, Default)]
@@ -70,13 +89,9 @@ impl RuntimeView {
     }
 }
 
-fn quantities(
-    machine: &Machine,
-    pods: u32,
-    millis: u64,
-    memory: u64,
-    disk: u64,
-) -> BTreeMap<String, Quantity> {
+type Quantities = BTreeMap<String, Quantity>;
+
+fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64) -> Quantities {
     let cpu = if millis.is_multiple_of(1000) {
         (millis / 1000).to_string()
     } else {
@@ -109,29 +124,32 @@ fn quantities(
 pub(super) fn status(
     config: &AgentConfig,
     machine: &Machine,
-    free: &Free,
+    local: &LocalState,
     runtime: &RuntimeView,
     previous: &NodeStatus,
     now: Timestamp,
 ) -> NodeStatus {
-    let (millis, memory, disk) = allocatable(machine, &config.reserve, &config.eviction_hard);
+    let (pods, (millis, memory, disk)) = (config.kubelet.max_pods, allocatable(machine, config));
+    let mut allocatable = quantities(machine, pods, millis, memory, disk);
+    let (millis, memory, disk) = (
+        machine.cpus * 1000,
+        machine.memory_bytes,
+        machine.disk_bytes,
+    );
+    let mut capacity = quantities(machine, pods, millis, memory, disk);
+    for (name, devices) in &local.devices {
+        capacity.insert(name.clone(), Quantity(devices.total.to_string()));
+        allocatable.insert(name.clone(), Quantity(devices.healthy.to_string()));
+    }
+    // The cloud controller manager's replace those that the node starts with.
+    let has_addresses = previous.addresses.iter().flatten().next().is_some();
+    let are_the_clouds = config.kubelet.external_cloud_provider && has_addresses;
+    let problems = with_cni_hint(config, runtime).problems();
     NodeStatus {
-        capacity: Some(quantities(
-            machine,
-            config.max_pods,
-            machine.cpus * 1000,
-            machine.memory_bytes,
-            machine.disk_bytes,
-        )),
-        allocatable: Some(quantities(machine, config.max_pods, millis, memory, disk)),
-        addresses: Some(addresses(config)),
-        conditions: Some(conditions(
-            &config.eviction_hard,
-            free,
-            &with_cni_hint(config, runtime),
-            previous,
-            now,
-        )),
+        capacity: Some(capacity),
+        allocatable: Some(allocatable),
+        addresses: (!are_the_clouds).then(|| addresses(config)),
+        conditions: Some(conditions::conditions(local, problems, previous, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint {
                 port: config.kubelet_port.into(),
@@ -146,6 +164,7 @@ pub(super) fn status(
                 supplemental_groups_policy: Some(features),
             }),
         runtime_handlers: handlers(&runtime.runtime_features),
+        declared_features: Some(DECLARED_FEATURES.map(String::from).into()),
         ..Default::default()
     }
 }
@@ -234,107 +253,6 @@ fn images(images: &[cri::Image]) -> Vec<ContainerImage> {
     sorted.into_iter().take(MAX_IMAGES).map(one).collect()
 }
 
-/// A condition's status, reason and message.
-type ConditionState = (&'static str, String, String);
-
-/// A condition that is good when it is False: reasons and messages for True and for False.
-fn pressure(bad: bool, yes: [&str; 2], no: [&str; 2]) -> ConditionState {
-    let [reason, message] = if bad { yes } else { no };
-    (
-        if bad { "True" } else { "False" },
-        reason.to_string(),
-        message.to_string(),
-    )
-}
-
-fn condition_states(
-    eviction: &EvictionHard,
-    free: &Free,
-    runtime: &RuntimeView,
-) -> [(&'static str, ConditionState); 4] {
-    let memory = eviction.short(Resource::Memory, free.memory);
-    let disk = shortage(eviction, free);
-    let short_of_disk = format!(
-        "kubelet has disk pressure: {}",
-        disk.as_deref().unwrap_or_default()
-    );
-    let processes = eviction.short(Resource::Processes, free.processes);
-    let not_ready = |message: String| ("False", "KubeletNotReady".into(), message);
-    let memory = pressure(
-        memory,
-        [
-            "KubeletHasInsufficientMemory",
-            "kubelet has insufficient memory available",
-        ],
-        [
-            "KubeletHasSufficientMemory",
-            "kubelet has sufficient memory available",
-        ],
-    );
-    let disk = pressure(
-        disk.is_some(),
-        ["KubeletHasDiskPressure", &short_of_disk],
-        ["KubeletHasNoDiskPressure", "kubelet has no disk pressure"],
-    );
-    let processes = pressure(
-        processes,
-        [
-            "KubeletHasInsufficientPID",
-            "kubelet has insufficient PID available",
-        ],
-        [
-            "KubeletHasSufficientPID",
-            "kubelet has sufficient PID available",
-        ],
-    );
-    let ready = match runtime.problems().as_slice() {
-        [] => (
-            "True",
-            "KubeletReady".into(),
-            "kubelet is posting ready status".into(),
-        ),
-        [one] => not_ready(one.clone()),
-        many => not_ready(format!("[{}]", many.join(", "))),
-    };
-    [
-        ("MemoryPressure", memory),
-        ("DiskPressure", disk),
-        ("PIDPressure", processes),
-        ("Ready", ready),
-    ]
-}
-
-fn conditions(
-    eviction: &EvictionHard,
-    free: &Free,
-    runtime: &RuntimeView,
-    previous: &NodeStatus,
-    now: Timestamp,
-) -> Vec<NodeCondition> {
-    let old = |kind: &str| {
-        previous
-            .conditions
-            .iter()
-            .flatten()
-            .find(|c| c.type_ == kind)
-    };
-    let build = |(kind, (status, reason, message)): (&str, ConditionState)| NodeCondition {
-        type_: kind.into(),
-        status: status.into(),
-        reason: Some(reason),
-        message: Some(message),
-        last_heartbeat_time: Some(Time(now)),
-        last_transition_time: old(kind)
-            .filter(|c| c.status == status)
-            .and_then(|c| c.last_transition_time.clone())
-            .or(Some(Time(now))),
-    };
-    condition_states(eviction, free, runtime)
-        .into_iter()
-        .map(build)
-        .collect()
-}
-
 /// Whether two statuses say the same, times aside.
 pub(super) fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
     let quiet = |status: &NodeStatus| {
@@ -359,20 +277,38 @@ pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
         let info = status.node_info.as_ref()?;
         Some((info.boot_id.clone(), info.kubelet_version.clone()))
     };
+    let has_devices = |own: &Option<Quantities>, stored: &Option<Quantities>| {
+        let mut devices = own.iter().flatten().filter(|(name, _)| name.contains('/'));
+        // The API writes 1000 as 1k.
+        devices.all(|(name, count)| {
+            stored.as_ref().and_then(|all| all.get(name)).map(value) == Some(value(count))
+        })
+    };
     own.conditions.iter().flatten().all(has_condition)
         && own.addresses.iter().flatten().all(has_address)
         && identity(own) == identity(stored)
-        && extended_changes(stored).is_empty()
+        && extended_changes(own, stored).is_empty()
+        && has_devices(&own.capacity, &stored.capacity)
+        && has_devices(&own.allocatable, &stored.allocatable)
 }
 
 /// What must change in `allocatable` to make it follow the extended resources that others put into `capacity`. None: remove it.
-pub(super) fn extended_changes(stored: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
+pub(super) fn extended_changes<'a>(
+    own: &NodeStatus,
+    stored: &'a NodeStatus,
+) -> BTreeMap<&'a str, Option<&'a Quantity>> {
     let (capacity, allocatable) = (stored.capacity.as_ref(), stored.allocatable.as_ref());
     let names = capacity
         .into_iter()
         .chain(allocatable)
         .flat_map(BTreeMap::keys);
-    let changes = names.filter(|name| name.contains('/')).filter_map(|name| {
+    let is_own = |name: &String| {
+        own.capacity
+            .as_ref()
+            .is_some_and(|all| all.contains_key(name))
+    };
+    let names = names.filter(|name| name.contains('/') && !is_own(name));
+    let changes = names.filter_map(|name| {
         let [desired, shown] = [capacity, allocatable].map(|all| all?.get(name));
         (desired != shown).then_some((name.as_str(), desired))
     });
@@ -422,11 +358,10 @@ mod tests {
             disk_bytes: 1 << 40,
             ..Default::default()
         };
-        let free = Free::default();
         status(
             &config,
             &machine,
-            &free,
+            &LocalState::default(),
             runtime,
             previous,
             Timestamp::from_second(second).expect("in range"),
@@ -490,12 +425,14 @@ mod tests {
     #[test]
     fn allocatable_follows_the_extended_resources_of_capacity() {
         let stored = serde_json::json!({
-            "capacity": {"cpu": "2", "a.io/new": "4", "a.io/same": "1", "a.io/more": "3"},
+            "capacity": {"cpu": "2", "a.io/new": "4", "a.io/same": "1", "a.io/more": "3", "a.io/device": "2"},
             "allocatable": {"cpu": "1", "a.io/gone": "1", "a.io/same": "1", "a.io/more": "2"},
         });
         let stored: NodeStatus = serde_json::from_value(stored).unwrap();
+        let own = serde_json::json!({"capacity": {"a.io/device": "2"}});
+        let own: NodeStatus = serde_json::from_value(own).unwrap();
         let expected = serde_json::json!({"a.io/gone": null, "a.io/more": "3", "a.io/new": "4"});
-        assert_eq!(serde_json::json!(extended_changes(&stored)), expected);
+        assert_eq!(serde_json::json!(extended_changes(&own, &stored)), expected);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use super::{Context, error_response};
+use crate::eviction;
 use crate::node::Machine;
 use crate::stats::Usage;
 
@@ -51,5 +52,7 @@ pub(super) async fn probes() -> Response {
 /// Handles `GET /metrics`.
 pub(super) async fn metrics(State(context): State<Context>) -> Response {
     let page = own::page(&context).await;
-    respond(page.map(|page| page + &node_network::cluster_dns_metrics()))
+    respond(
+        page.map(|page| page + &eviction::metrics::text() + &node_network::cluster_dns_metrics()),
+    )
 }

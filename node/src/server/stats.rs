@@ -17,10 +17,9 @@ use serde_json::{Value, json};
 
 use super::{Context, error_response};
 use crate::kuberuntime::sandbox_config::log_directory;
-use crate::resources::cgroups::Driver;
 use crate::stats::group::{Group, Memory};
 use crate::stats::host::{self, Filesystem, HostMemory, Interface};
-use crate::stats::samples::{NODE, Rate, Sample};
+use crate::stats::samples::{NODE, PODS, Rate, Sample};
 use crate::stats::volumes::{Size, Volume, size_of};
 use crate::stats::{Container, Pod, Usage};
 
@@ -52,13 +51,11 @@ pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Respons
     let shared = &context.shared;
     let pods: Vec<Value> = usage.pods.iter().map(|pod| summary.pod(pod)).collect();
     let mut node = summary.node(&shared.config.node_name);
-    let of_pods = match shared.cgroups.driver() {
-        Driver::Cgroupfs => "/kubepods",
-        Driver::Systemd => "kubepods.slice",
-    };
-    node["systemContainers"] = json!([summary.all_pods(&Group::new(&shared.cgroups, of_pods))]);
+    node["systemContainers"] = summary.system_containers();
     if let Some((bytes, inodes)) = images {
-        let images = summary.filesystem(Some(Size { bytes, inodes }));
+        let path = shared.cri.image_filesystem().await.ok().flatten();
+        let disk = path.and_then(|path| Filesystem::read(&path));
+        let images = summary.part_of(disk.or(summary.disk), Some(Size { bytes, inodes }));
         node["runtime"] = json!({"imageFs": images, "containerFs": images});
     }
     Json(json!({"node": node, "pods": pods})).into_response()
@@ -111,6 +108,9 @@ impl Summary<'_> {
                 "swapUsageBytes": memory.swap_usage,
             },
         });
+        if host::memory_limit().is_some() {
+            node["memory"] = self.memory(self.usage.node.memory());
+        }
         if !self.brief {
             node["network"] = self.network(&host::interfaces(std::process::id()));
             let used = self.disk.map(|disk| Size {
@@ -125,14 +125,24 @@ impl Summary<'_> {
         node
     }
 
-    /// What all pods use together.
-    fn all_pods(&self, group: &Group) -> Value {
-        json!({
-            "name": "pods",
-            "startTime": rfc3339(host::boot_time().unwrap_or_default()),
-            "cpu": self.cpu(group.cpu_time(), None),
-            "memory": self.memory(group.memory()),
-        })
+    /// The agent, the runtime, and all pods together.
+    fn system_containers(&self) -> Value {
+        let one = |name: &str, started: Option<Timestamp>, memory| {
+            let rate = self.now.rate(self.before, name, 0);
+            json!({
+                "name": name,
+                "startTime": rfc3339(started.unwrap_or_default()),
+                "cpu": self.cpu(self.now.counters.get(name).copied(), rate),
+                "memory": self.memory(memory),
+            })
+        };
+        let mut pods = one(PODS, host::boot_time(), self.usage.all_pods.memory());
+        if !self.brief {
+            self.pressures(&mut pods, &self.usage.all_pods);
+        }
+        let processes = self.usage.system.iter();
+        let processes = processes.map(|(name, p)| one(name, p.started(), p.memory()));
+        processes.chain([pods]).collect()
     }
 
     fn pod(&self, pod: &Pod) -> Value {

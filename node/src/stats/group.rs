@@ -2,7 +2,11 @@
 //!
 //! A missing file means an unknown value: kernels differ in what they were built with.
 
+use std::fs::OpenOptions;
+use std::io::Write;
 use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::pressure::Pressure;
 use crate::resources::cgroups::Cgroups;
@@ -70,12 +74,7 @@ pub(crate) struct Disk {
 }
 
 impl Group {
-    /// The cgroup behind a `cgroup_parent` of CRI; systemd slices are nested.
-    pub(crate) fn new(cgroups: &Cgroups, parent: &str) -> Group {
-        let path = match parent.strip_suffix(".slice") {
-            Some(name) => slices(name),
-            None => parent.to_owned(),
-        };
+    pub(crate) fn new(cgroups: &Cgroups, path: String) -> Group {
         Group::at(path, |controller, path| cgroups.directory(controller, path))
     }
 
@@ -226,6 +225,16 @@ impl Group {
         Pressure::read(&self.cpu.join(format!("{resource}.pressure")))
     }
 
+    /// Sends SIGKILL to all processes in the group and below it.
+    pub(crate) fn kill(&self) {
+        let file = OpenOptions::new()
+            .write(true)
+            .open(self.memory.join("cgroup.kill"));
+        if file.and_then(|mut file| file.write_all(b"1")).is_err() {
+            kill_below(&self.memory);
+        }
+    }
+
     /// The ids of the processes in the group itself.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let text = text(&self.memory.join("cgroup.procs")).unwrap_or_default();
@@ -233,11 +242,19 @@ impl Group {
     }
 }
 
-/// `a-b-c` is at `/a.slice/a-b.slice/a-b-c.slice`.
-fn slices(name: &str) -> String {
-    let ends = name.match_indices('-').map(|(at, _)| at);
-    let ends = ends.chain([name.len()]);
-    ends.map(|end| format!("/{}.slice", &name[..end])).collect()
+fn kill_below(directory: &std::path::Path) {
+    let processes = text(&directory.join("cgroup.procs")).unwrap_or_default();
+    // Processes outside the agent's PID namespace are shown as 0, which `from_raw` refuses.
+    for process in processes
+        .lines()
+        .filter_map(|id| Pid::from_raw(id.parse().ok()?))
+    {
+        let _ = kill_process(process, Signal::KILL);
+    }
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    for child in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        kill_below(&child.path());
+    }
 }
 
 fn text(path: &std::path::Path) -> Option<String> {

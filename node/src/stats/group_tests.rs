@@ -145,11 +145,3 @@ fn a_removed_cgroup_has_no_stats() {
         assert!(group.disks().is_empty() && group.processes().is_empty());
     }
 }
-
-#[test]
-fn slices_are_nested() {
-    assert_eq!(
-        slices("kubepods-burstable-podu"),
-        "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-podu.slice"
-    );
-}

@@ -11,6 +11,8 @@ use k8s_openapi::jiff;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct HostMemory {
     pub(crate) total: u64,
+    /// The kernel's estimate of what can be allocated without swapping.
+    pub(crate) available: u64,
     pub(crate) usage: u64,
     /// Without the files that the kernel can drop at once.
     pub(crate) working_set: u64,
@@ -26,17 +28,12 @@ impl HostMemory {
     }
 
     fn parse(meminfo: &str) -> HostMemory {
-        let bytes = |key: &str| -> u64 {
-            let mut lines = meminfo.lines();
-            let line = lines.find_map(|l| l.strip_prefix(key)?.strip_prefix(':'));
-            let kilobytes: Option<u64> =
-                line.and_then(|l| l.split_whitespace().next()?.parse().ok());
-            kilobytes.unwrap_or(0) * 1024
-        };
+        let bytes = |key| bytes_in(meminfo, key);
         let total = bytes("MemTotal");
         let usage = total.saturating_sub(bytes("MemFree"));
         HostMemory {
             total,
+            available: bytes("MemAvailable"),
             usage,
             working_set: usage.saturating_sub(bytes("Inactive(file)")),
             rss: bytes("AnonPages"),
@@ -45,6 +42,27 @@ impl HostMemory {
             swap_usage: bytes("SwapTotal").saturating_sub(bytes("SwapFree")),
         }
     }
+}
+
+/// The value of a line `KEY: NUMBER kB`; 0 if there is none.
+pub(super) fn bytes_in(text: &str, key: &str) -> u64 {
+    let mut lines = text.lines();
+    let line = lines.find_map(|l| l.strip_prefix(key)?.strip_prefix(':'));
+    let kilobytes: Option<u64> = line.and_then(|l| l.split_whitespace().next()?.parse().ok());
+    kilobytes.unwrap_or(0) * 1024
+}
+
+/// The limit on the root of the cgroups that the agent sees, if it is less than the machine has: the node runs in a container.
+pub(crate) fn memory_limit() -> Option<u64> {
+    let of_v2 = text("/sys/fs/cgroup/memory.max").trim().parse().ok();
+    // With the limits of the cgroups above.
+    let of_v1 = || {
+        let stat = text("/sys/fs/cgroup/memory/memory.stat");
+        let mut lines = stat.lines();
+        lines.find_map(|l| l.strip_prefix("hierarchical_memory_limit ")?.parse().ok())
+    };
+    let limit: u64 = of_v2.or_else(of_v1)?;
+    (limit < HostMemory::read().total).then_some(limit)
 }
 
 /// CPU time of everything that was not idle, in nanoseconds: for kernels that count none for the root of the cgroups.

@@ -12,6 +12,7 @@ use super::Provider;
 use super::group::Group;
 use crate::kuberuntime::labels;
 use crate::pod::spec;
+use crate::resources::cgroups::Cgroup;
 
 /// A pod with running containers.
 #[derive(Debug, Clone)]
@@ -45,7 +46,7 @@ pub(crate) async fn running(provider: &Provider) -> Result<Vec<Pod>, tonic::Stat
     let (sandboxes, containers) =
         tokio::try_join!(cri.list_sandboxes(&[]), cri.list_containers(&[]))?;
     let cgroups = &provider.shared.cgroups;
-    let group = |pod: &v1::Pod| Group::new(cgroups, &cgroups.pod_parent(pod));
+    let group = |pod: &v1::Pod| Group::new(cgroups, cgroups.path(&Cgroup::of(pod)));
     Ok(arrange(
         &provider.pods.list(),
         sandboxes,
@@ -176,7 +177,7 @@ mod tests {
         let cgroups =
             crate::resources::cgroups::Cgroups::detect(crate::resources::cgroups::Driver::Cgroupfs);
         let pods = arrange(&known, sandboxes, &containers, |pod| {
-            Group::new(&cgroups, spec::uid(pod))
+            Group::new(&cgroups, spec::uid(pod).into())
         });
         let shown: Vec<String> = pods
             .iter()

@@ -22,6 +22,8 @@ const SAMPLES_LIMIT: usize = 16;
 pub(crate) type Counters = HashMap<String, u64>;
 /// The node as a whole among containers.
 pub(crate) const NODE: &str = "";
+/// The system container of all pods together.
+pub(crate) const PODS: &str = "pods";
 
 /// Counters at a moment.
 #[derive(Debug, Clone, Default)]

@@ -9,14 +9,19 @@ use k8s_openapi::jiff;
 use super::Provider;
 use super::group::{Group, Memory};
 use super::host;
+use super::process::Process;
 use super::running::{Container, Pod, running};
-use super::samples::{Counters, MIN_WINDOW, NODE, Sample};
+use super::samples::{Counters, MIN_WINDOW, NODE, PODS, Sample};
 use super::volumes::{Size, Volume, volumes};
+use crate::resources::cgroups::Cgroup;
 
 /// The pods that run, and how to count what they use.
 pub(crate) struct Usage {
     pub(crate) pods: Vec<Pod>,
     pub(crate) node: Group,
+    pub(crate) all_pods: Group,
+    /// The system containers beside that of all pods, by their names.
+    pub(crate) system: Vec<(&'static str, Process)>,
     /// What the runtime counts, by container; asked only where it is needed.
     runtime: HashMap<String, cri::ContainerStats>,
     /// By the pod's uid.
@@ -37,7 +42,10 @@ impl Usage {
             let id = |stats: &cri::ContainerStats| stats.attributes.as_ref().map(|a| a.id.clone());
             runtime = all.into_iter().filter_map(|s| Some((id(&s)?, s))).collect();
         }
-        let node = Group::new(&provider.shared.cgroups, "/");
+        let cgroups = &provider.shared.cgroups;
+        let mut system = vec![("kubelet", Process::own())];
+        let listener = Process::listening_at(provider.shared.cri.socket()).await;
+        system.extend(listener.map(|process| ("runtime", process)));
         let volumes = match disks {
             true => volumes(provider).await,
             false => HashMap::new(),
@@ -45,7 +53,9 @@ impl Usage {
         Ok(Usage {
             volumes,
             pods,
-            node,
+            node: Group::new(cgroups, "/".into()),
+            all_pods: Group::new(cgroups, cgroups.path(&Cgroup::Pods)),
+            system,
             runtime,
         })
     }
@@ -93,9 +103,13 @@ impl Usage {
         self.node.cpu_time().unwrap_or_else(host::busy_time)
     }
 
-    /// CPU time now: of the node, of each pod by its uid, of each container by its id.
+    /// CPU time now: of the node, of system containers by name, of each pod by its uid, of each container by its id.
     fn sample(&self) -> Sample {
         let mut counters = Counters::from([(NODE.to_owned(), self.node_time())]);
+        let system = self.system.iter().map(|(name, p)| (*name, p.cpu_time()));
+        for (name, time) in system.chain([(PODS, self.all_pods.cpu_time())]) {
+            counters.extend(time.map(|time| (name.to_owned(), time)));
+        }
         for pod in &self.pods {
             let own = pod.group.cpu_time().map(|time| (&pod.uid, time));
             let containers = pod.containers.iter();

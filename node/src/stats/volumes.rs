@@ -51,7 +51,7 @@ pub(crate) struct Volume {
     pub(crate) claim: Option<String>,
     /// Whether it counts as the pod's ephemeral storage.
     pub(crate) ephemeral: bool,
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(crate) disk: Option<Filesystem>,
     /// None until it has been counted.
     pub(crate) size: Option<Size>,
@@ -122,7 +122,7 @@ fn by_driver(published: Published) -> Option<Volume> {
 }
 
 /// The volumes in a pod's directory, without their sizes. Those of drivers are not counted file by file.
-fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
+pub(crate) fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let plugins = entries(&directory.join("volumes"));
     let plugins = plugins.filter(|plugin| plugin.file_name() != "kubernetes.io~csi");

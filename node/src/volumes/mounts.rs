@@ -33,6 +33,17 @@ pub(super) fn below(path: &Path) -> Result<Vec<Mount>, MountError> {
     Ok(all.filter(|mount| mount.point.starts_with(path)).collect())
 }
 
+/// The mount points of overlays, each with the directory that takes what is written there.
+pub(crate) fn overlay_upper_dirs() -> Vec<(PathBuf, PathBuf)> {
+    let upper_dir = |mount: Mount| {
+        let mut options = mount.options.split(',');
+        let upper = options.find_map(|option| option.strip_prefix("upperdir="))?;
+        Some((mount.point, unescape(upper).into()))
+    };
+    let all = below(Path::new("/")).unwrap_or_default();
+    all.into_iter().filter_map(upper_dir).collect()
+}
+
 /// What is mounted at exactly this path.
 pub(super) fn at(path: &Path) -> Result<Option<Mount>, MountError> {
     let all = below(path)?;

@@ -14,7 +14,7 @@ use tests::{
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const OUT_OF_SPACE: &str = "the store is out of space";
 
-/// It takes every byte that becomes free, for as long as it runs.
+/// It takes every byte that becomes free, for as long as it runs. As a critical pod it is not evicted.
 const HOG: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -25,6 +25,7 @@ spec:
     metadata: {labels: {app: hog}}
     spec:
       terminationGracePeriodSeconds: 3
+      priorityClassName: system-cluster-critical
       containers:
       - name: hog
         image: xebec-example:1
@@ -119,6 +120,27 @@ fn a_single_master_on_a_full_disk_starts_and_deletes_the_pod_that_filled_it() ->
         Ok(())
     })?;
     writes(&kubectl, "after")
+}
+
+#[test]
+fn a_master_evicts_the_pod_that_fills_its_disk_and_no_other() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = SmallMaster::start(binary()?, network.host(10)?, "master", &[])?;
+    let kubectl = master.machine.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    kubectl.run("create deployment idle --image=xebec-example:1")?;
+    kubectl.run("rollout status deployment idle --timeout=120s")?;
+    kubectl.run_with("apply -f -", &HOG.replace("system-cluster-critical", "''"))?;
+    eventually("the pod is evicted", WAIT_TIMEOUT, || {
+        // It may be killed before the command has returned.
+        let _ = kubectl.run("exec deployment/hog -- touch /scratch/go");
+        let messages = kubectl.run("get pods -l app=hog -o jsonpath={..status.message}")?;
+        contains(&messages, "The node was low on resource: ephemeral-storage")
+    })?;
+    writes(&kubectl, "after")?;
+    let idle = kubectl.run("get pods -l app=idle -o jsonpath={..phase}/{..restartCount}")?;
+    ensure!(idle == "Running/0", "{idle}");
+    ready_nodes(&kubectl, 1)
 }
 
 #[test]
