@@ -5,6 +5,7 @@ mod addresses;
 mod agree;
 mod append;
 pub mod available;
+mod eviction;
 mod fence;
 mod lease;
 mod linear;
@@ -168,6 +169,11 @@ const OF_NODES: &[(&str, &str, Check)] = &[
         "recovery",
         "60 s after the last fault every pod reaches every pod, Service and name, and a new pod starts; a fault that a machine can see shows in its health, or is repaired, within 10 s",
         recovery::check,
+    ),
+    (
+        "eviction",
+        "a node that runs short evicts in upstream's order and no more than it must, stays Ready, and takes new pods afterwards",
+        eviction::check,
     ),
     (
         "convergence",

@@ -4,6 +4,7 @@
 
 mod agents;
 mod api;
+mod capped;
 pub mod disk;
 mod masters;
 mod member;
@@ -91,10 +92,10 @@ impl Cluster {
         if setting.folder.exists() {
             std::fs::remove_dir_all(&setting.folder)?;
         }
-        // One more than there are servers: where clients of Services are.
+        // Two more than there are servers: for the clients of Services, and for a capped node.
         let hosts = match setting.agents {
             0 => setting.members,
-            agents => setting.members + agents + 1,
+            agents => setting.members + agents + 2,
         };
         let network = Network::new(hosts, setting.loopback)?;
         let mut members = Vec::new();

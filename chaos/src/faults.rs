@@ -1,6 +1,7 @@
 //! Faults: what can be done to a cluster, when a seed says so, and how it is done.
 
 mod act;
+mod hogs;
 mod links;
 mod on_node;
 mod schedule;
@@ -48,6 +49,13 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::NodeFullDisk, "node-full-disk"),
     (Kind::NodeFullInodes, "node-full-inodes"),
     (Kind::NodeClock, "node-clock"),
+    (Kind::HogEmptyDir, "hog-empty-dir"),
+    (Kind::HogLayer, "hog-layer"),
+    (Kind::HogLogs, "hog-logs"),
+    (Kind::HogInodes, "hog-inodes"),
+    (Kind::HogImages, "hog-images"),
+    (Kind::HogMemory, "hog-memory"),
+    (Kind::HogPids, "hog-pids"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -120,6 +128,20 @@ pub enum Kind {
     NodeFullInodes,
     /// A node's clock steps away, and back later.
     NodeClock,
+    /// A pod fills its emptyDir. This and the following hit a small node that joins for them.
+    HogEmptyDir,
+    /// A pod fills its container's writable layer.
+    HogLayer,
+    /// A pod fills the disk with its log.
+    HogLogs,
+    /// A pod takes all inodes.
+    HogInodes,
+    /// Unused images fill the disk.
+    HogImages,
+    /// A pod takes all memory.
+    HogMemory,
+    /// A pod takes all process ids.
+    HogPids,
 }
 
 impl fmt::Display for Kind {
@@ -178,7 +200,7 @@ impl Kind {
             | Self::NodeClock => Some(Target::Node),
             Self::Restore => Some(Target::Random),
             Self::Provision => Some(Target::Leader),
-            _ => None,
+            _ => self.is_hog().then_some(Target::Node),
         }
     }
 }

@@ -329,6 +329,24 @@ impl fmt::Display for Recovery {
     }
 }
 
+/// What became of a small node's pods when one of its resources was used up.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Exhaustion {
+    /// Since the start of the run.
+    pub at: Duration,
+    pub fault: String,
+    /// The pods in upstream's order of eviction, up to the one that was the cause.
+    pub ranking: Vec<String>,
+    /// In the order of their Events.
+    pub evicted: Vec<String>,
+    /// The kernel killed the cause.
+    pub was_oom_killed: bool,
+    /// What else did not keep running.
+    pub harmed: Vec<String>,
+    /// Why the node did not work again, if it did not.
+    pub failure: Option<String>,
+}
+
 /// Who replied to one ARP request for an announced address.
 #[derive(Clone, Debug, Serialize)]
 pub struct Holders {
@@ -351,6 +369,7 @@ pub struct History {
     pub volumes: Vec<VolumeUse>,
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,
+    pub exhaustions: Vec<Exhaustion>,
     pub holders: Vec<Holders>,
     /// When the workload had ended and the faults were healed.
     pub ended: Nanos,

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::bench::store::{Client, says_it_leads};
 use crate::cluster::{Api, Cluster, Level, connect, leader};
-use crate::history::{Recovery, Symptom};
+use crate::history::{Exhaustion, Recovery, Symptom};
 
 /// How often members are asked who leads, and how long one may take to say so.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,6 +42,7 @@ pub struct Observed {
     pub healed: Duration,
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,
+    pub exhaustions: Vec<Exhaustion>,
 }
 
 impl Observed {

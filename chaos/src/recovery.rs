@@ -167,7 +167,7 @@ async fn cluster_ip(api: &mut Api, namespace: &str, name: &str) -> Result<String
 }
 
 /// Unless it is there.
-async fn create(api: &mut Api, path: &str, object: &Json) -> Result<()> {
+pub async fn create(api: &mut Api, path: &str, object: &Json) -> Result<()> {
     let body = object.to_string();
     let (status, said) = api.call(Method::POST, path, &body, CALL_LIMIT).await?;
     let said = String::from_utf8_lossy(&said);
@@ -208,6 +208,6 @@ fn service(app: &str) -> Json {
     })
 }
 
-fn text(value: &Json) -> String {
+pub fn text(value: &Json) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }

@@ -372,6 +372,7 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     let mut observed = observed.take();
     history.symptoms = std::mem::take(&mut observed.symptoms);
     history.recoveries = std::mem::take(&mut observed.recoveries);
+    history.exhaustions = std::mem::take(&mut observed.exhaustions);
     let of_containers = match containers {
         Some(containers) => Some(containers.end(&cluster).await?),
         None => None,

@@ -15,6 +15,8 @@ use crate::processes::{self, Process};
 use crate::wait::until;
 
 const NODES: &str = "/api/v1/nodes";
+/// A node's disk holds the volumes of its databases, too.
+const DISK_BYTES: u64 = 2 << 30;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
@@ -63,7 +65,7 @@ impl Cluster {
 
     /// A disk, a clock and a containerd binary of the node's own.
     fn equip_for_faults(&self, agent: &mut Member) -> Result<()> {
-        disk::mount_ext4(agent)?;
+        disk::mount_ext4(agent, DISK_BYTES)?;
         let clock_alone = Setting {
             slow_fsync: None,
             ..self.setting.clone()
@@ -115,7 +117,7 @@ impl Cluster {
     /// The whole node ends as if it had lost power, except for what it has not written to its disk yet.
     pub async fn halt_node(&mut self, number: usize) -> Result<()> {
         self.agents[number].kill().await?;
-        let command = self.halt_command(number)?;
+        let command = self.halt_command(self.agent_host(number), &self.agents[number])?;
         run_async(&mut command.into()).await.map(drop)
     }
 
@@ -141,9 +143,11 @@ impl Cluster {
     /// Ends the agents and their containers.
     pub(super) fn remove_agents(&mut self) {
         for (number, agent) in self.agents.iter().enumerate() {
-            let removed = agent
-                .signal(Signal::SIGKILL)
-                .and_then(|()| run(self.halt_command(number)?.arg("--purge")));
+            let removed = agent.signal(Signal::SIGKILL).and_then(|()| {
+                run(self
+                    .halt_command(self.agent_host(number), agent)?
+                    .arg("--purge"))
+            });
             if let Err(error) = removed {
                 eprintln!("clearing away {}: {error:#}", agent.name);
             }
@@ -151,8 +155,8 @@ impl Cluster {
     }
 
     /// `xebec halt` for this node's data, in its namespace, so that the machine's own rules stay.
-    fn halt_command(&self, number: usize) -> Result<Command> {
-        let namespace = self.network.namespace(self.agent_host(number));
+    pub(super) fn halt_command(&self, host: usize, agent: &Member) -> Result<Command> {
+        let namespace = self.network.namespace(host);
         let namespace = namespace.context("a namespace")?;
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", namespace.display()));
@@ -163,9 +167,7 @@ impl Cluster {
                 .as_ref()
                 .unwrap_or(&self.setting.program),
         );
-        command
-            .args(["halt", "--data-dir"])
-            .arg(self.agents[number].data());
+        command.args(["halt", "--data-dir"]).arg(agent.data());
         Ok(command)
     }
 }

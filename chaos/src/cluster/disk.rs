@@ -11,8 +11,6 @@ use crate::command::run;
 
 /// Enough for the store or a node with its containers, and few enough to be used up in a moment.
 const INODES: u64 = 16_384;
-/// A node's disk holds the volumes of its databases, too.
-const NODE_BYTES: u64 = 2 << 30;
 
 /// What a disk runs out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +35,9 @@ pub fn mount_memory(member: &Member, bytes: u64) -> Result<()> {
 }
 
 /// A new ext4 in a file. It keeps no blocks back for root, whom the node runs as.
-pub fn mount_ext4(member: &Member) -> Result<()> {
+pub fn mount_ext4(member: &Member, bytes: u64) -> Result<()> {
     fs::create_dir_all(mount_point(member))?;
-    File::create(image(member))?.set_len(NODE_BYTES)?;
+    File::create(image(member))?.set_len(bytes)?;
     let mut make = Command::new("mkfs.ext4");
     run(make
         .args(["-q", "-m0", &format!("-N{INODES}")])

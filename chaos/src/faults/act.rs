@@ -10,9 +10,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, on_node, symptoms};
+use super::{Kind, Step, Strike, Target, hogs, on_node, symptoms};
 use crate::cluster::disk::{self, Resource};
 use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
+use crate::history::Exhaustion;
 use crate::observe::{FaultRecord, Observed};
 use crate::random::Random;
 use crate::{recovery, volumes};
@@ -86,9 +87,10 @@ impl Nemesis {
         let (mut late, mut unchecked) = (Duration::ZERO, 0);
         for step in steps {
             let planned = self.start + step.at + late;
-            // A restore undoes all that is under way, which no node could be blamed for.
-            let is_restore = step.strikes.iter().any(|one| one.kind == Kind::Restore);
-            if unchecked == STEPS_BETWEEN_RECOVERIES || is_restore && unchecked > 0 {
+            // A restore undoes all that is under way, which no node could be blamed for. The node of a hog has to join.
+            let mut kinds = step.strikes.iter().map(|one| one.kind);
+            let needs_calm = kinds.any(|kind| kind == Kind::Restore || kind.is_hog());
+            if unchecked == STEPS_BETWEEN_RECOVERIES || needs_calm && unchecked > 0 {
                 unchecked = 0;
                 if !self.recovers(cluster).await? {
                     return Ok(());
@@ -233,6 +235,15 @@ impl Nemesis {
                     println!("        {name}: {error:#}");
                 }
                 kill(cluster, targets).await
+            }
+            hog if hog.is_hog() => {
+                let at = self.start.elapsed();
+                let seen = hogs::strike(cluster, hog, random).await?;
+                let (evicted, killed) = (&seen.evicted, seen.was_oom_killed);
+                println!("        evicted: {evicted:?}; the hog was OOM-killed: {killed}");
+                let exhaustions = &mut self.observed.borrow_mut().exhaustions;
+                exhaustions.push(Exhaustion { at, ..seen });
+                Ok(())
             }
             of_a_node => on_node::strike(cluster, of_a_node, targets[0], random).await,
         }

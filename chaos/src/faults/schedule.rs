@@ -71,7 +71,7 @@ fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::Members | Kind::RollingRestart | Kind::All | Kind::Provision | Kind::Restore
-    )
+    ) || kind.is_hog()
 }
 
 fn strike(kind: Kind, random: &mut Random) -> Strike {

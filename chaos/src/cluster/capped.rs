@@ -1,0 +1,84 @@
+//! A node that joins for one fault, with little of everything: a small disk, and limits on memory and processes as in a container.
+//!
+//! The other nodes share one tree of cgroups, and do not evict for the disk: faults that no pod causes fill theirs.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::masters::API_PORT;
+use super::{Cluster, Member, disk, script};
+use crate::command::run;
+
+const DISK_BYTES: u64 = 512 << 20;
+const MEMORY_BYTES: u64 = 1 << 30;
+const PROCESSES: u64 = 2000;
+/// Runs the agent with the pods' logs on its own disk, whose path is `$0`.
+const WITH_LOGS: &str =
+    r#"mkdir -p "$0" /var/log/pods && mount --bind "$0" /var/log/pods && exec "$@""#;
+const FLAGS: [&str; 7] = [
+    "--eviction-hard=memory.available<100Mi,nodefs.available<200Mi,nodefs.inodesFree<20%,pid.available<10%",
+    "--eviction-pressure-transition-period=2s",
+    // Only eviction frees space.
+    "--container-log-max-size=10Gi",
+    "--image-gc-high-threshold=100",
+    "--minimum-image-ttl-duration=0s",
+    // It takes no part in the rest of the run.
+    "--node-taint=capped:NoSchedule",
+    "--node-label=node.kubernetes.io/exclude-from-external-load-balancers=",
+];
+
+impl Cluster {
+    /// The one after that of the clients.
+    fn capped_host(&self) -> usize {
+        self.agent_host(self.agents.len() + 1)
+    }
+
+    /// A node that has not started yet.
+    pub fn capped_node(&self, name: &str) -> Result<Member> {
+        let node = Member::new(name.into(), std::path::absolute(self.folder().join(name))?);
+        disk::mount_ext4(&node, DISK_BYTES)?;
+        Ok(node)
+    }
+
+    pub async fn start_capped_node(&self, node: &mut Member) -> Result<()> {
+        let imported = node.data().join("agent/images");
+        std::fs::create_dir_all(&imported)?;
+        std::fs::copy(
+            self.folder().join("images.tar"),
+            imported.join("example.tar"),
+        )?;
+        let (host, program) = (self.capped_host(), &self.setting.program);
+        node.arguments = vec![
+            "agent".to_owned(),
+            format!("--data-dir={}", node.data().display()),
+            format!("--node-name={}", node.name),
+            format!("--node-ip={}", self.address(host)),
+            format!("--server=https://{}:{API_PORT}", self.address(0)),
+            format!("--token={}", self.token(0, "agent").await?),
+        ];
+        node.arguments.extend(FLAGS.map(str::to_owned));
+        let mut command = self.network.command(host, &script("capped.sh"));
+        command.arg(&node.name);
+        command.args([MEMORY_BYTES, PROCESSES].map(|limit| limit.to_string()));
+        command.args(["sh", "-c", WITH_LOGS]);
+        command.arg(node.data().with_file_name("logs")).arg(program);
+        node.start(command, program)
+    }
+
+    /// `xebec ctr`, for the node's containerd.
+    pub fn ctr(&self, node: &Member) -> tokio::process::Command {
+        let mut command = tokio::process::Command::new(&self.setting.program);
+        command.args(["ctr", "--data-dir"]).arg(node.data());
+        command
+    }
+
+    /// Ends its processes, and removes all of it but its log.
+    pub async fn remove_capped_node(&self, mut node: Member) -> Result<()> {
+        node.kill().await?;
+        run(Command::new(script("capped.sh")).args(["--remove", &node.name]))?;
+        run(self.halt_command(self.capped_host(), &node)?.arg("--purge"))?;
+        disk::unmount(&node)?;
+        Ok(std::fs::remove_file(node.folder.join("disk"))?)
+    }
+}

@@ -1,0 +1,284 @@
+//! Faults in which a pod, or images, use up a resource of a small node, beside pods that do nothing.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use hyper::Method;
+use serde_json::{Value as Json, json};
+use tokio::process::Command;
+
+use super::Kind;
+use crate::cluster::{Api, Cluster, Member};
+use crate::command::run_async;
+use crate::history::Exhaustion;
+use crate::random::Random;
+use crate::recovery::{create, text};
+use crate::volumes::{IMAGE, asked};
+use crate::wait::until;
+
+const CALL_LIMIT: Duration = Duration::from_secs(5);
+const STEP_LIMIT: Duration = Duration::from_secs(90);
+const HOG: &str = "hog";
+/// The PriorityClass below the default, and the BestEffort pod that has it.
+const LOW: &str = "low";
+
+/// What the hog runs. None of them takes more than a few GB, should the node's limits fail.
+const SCRIPTS: [(Kind, &str); 6] = [
+    (
+        Kind::HogEmptyDir,
+        "head -c 1000000000 /dev/zero >/scratch/zeros",
+    ),
+    (Kind::HogLayer, "head -c 1000000000 /dev/zero >/zeros"),
+    (
+        Kind::HogLogs,
+        "yes $(head -c 4000 /dev/zero | tr '\\0' x) | head -n 150000",
+    ),
+    (
+        Kind::HogInodes,
+        "cd /scratch && seq 20000 | xargs touch 2>/dev/null",
+    ),
+    (Kind::HogPids, "for i in $(seq 3000); do sleep 600 & done"),
+    (
+        Kind::HogMemory,
+        "dd if=/dev/zero of=/dev/null bs=2000M count=1000",
+    ),
+];
+/// Leaves the node the time to evict another pod first: 20 MB at a time, kept by a pipe that nobody reads.
+const SLOW_MEMORY: &str =
+    "for i in $(seq 100); do dd if=/dev/zero bs=20M count=1 | sleep 600 & sleep 0.5; done";
+/// Writes the archive `$0` of an image `$1` with one layer of 25 MB.
+const BUILD_IMAGE: &str = r#"set -e; mkdir -p "$0.d"; cd "$0.d"
+head -c 25000000 /dev/urandom >data; tar cf layer.tar data
+printf '{"os":"linux","architecture":"%s","rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
+    "$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')" "$(sha256sum layer.tar | cut -c-64)" >config.json
+printf '[{"Config":"config.json","RepoTags":["%s:1"],"Layers":["layer.tar"]}]' "$1" >manifest.json
+tar cf "$0" manifest.json config.json layer.tar; rm -r "$0.d""#;
+/// With their archives, more than the node's disk holds.
+const IMAGES: usize = 10;
+
+impl Kind {
+    pub fn is_hog(self) -> bool {
+        self == Self::HogImages || SCRIPTS.iter().any(|(kind, _)| *kind == self)
+    }
+}
+
+/// The node, and the namespace of its pods, have this name.
+struct Scene<'a> {
+    cluster: &'a Cluster,
+    name: String,
+}
+
+/// Returns when the node has dealt with it, and is gone again.
+pub async fn strike(cluster: &Cluster, kind: Kind, mut random: Random) -> Result<Exhaustion> {
+    let name = format!("{kind}-{}", random.below(1_000_000));
+    let mut node = cluster.capped_node(&name)?;
+    let scene = Scene { cluster, name };
+    let outcome = scene.play(&mut node, kind, random.percent(50)).await;
+    cluster.remove_capped_node(node).await?;
+    scene.clean_up().await?;
+    outcome
+}
+
+impl Scene<'_> {
+    async fn play(&self, node: &mut Member, kind: Kind, with_low: bool) -> Result<Exhaustion> {
+        self.cluster.start_capped_node(node).await?;
+        let class = json!({"metadata": {"name": LOW}, "value": -10});
+        self.create("/apis/scheduling.k8s.io/v1/priorityclasses", &class)
+            .await?;
+        let namespace = json!({"metadata": {"name": self.name}});
+        self.create("/api/v1/namespaces", &namespace).await?;
+        until(STEP_LIMIT, async || self.is_well().await).await?;
+        let mut idle = vec![
+            ("idle", json!({}), json!({})),
+            ("critical", json!("system-node-critical"), json!({})),
+        ];
+        // For these, requests count before priority.
+        if !matches!(kind, Kind::HogInodes | Kind::HogPids) {
+            let requests = json!({"memory": "32Mi", "ephemeral-storage": "10Mi"});
+            idle.push(("modest", json!(LOW), requests));
+        }
+        idle.extend(with_low.then(|| (LOW, json!(LOW), json!({}))));
+        for (name, class, requests) in &idle {
+            self.start_pod(name, "true", class.as_str(), requests)
+                .await?;
+        }
+        for (name, ..) in &idle {
+            self.await_phase(name, "Running").await?;
+        }
+        let mut seen = Exhaustion {
+            fault: kind.to_string(),
+            ..Default::default()
+        };
+        let script = SCRIPTS.iter().find(|(of, _)| *of == kind);
+        let script = script.map(|(_, script)| match kind {
+            Kind::HogMemory if with_low => SLOW_MEMORY,
+            _ => *script,
+        });
+        if script.is_some() {
+            seen.ranking.extend(with_low.then(|| LOW.to_owned()));
+            seen.ranking.push(HOG.to_owned());
+        }
+        let recovered = self.exhaust(node, script).await;
+        seen.failure = recovered.err().map(|error| format!("{error:#}"));
+        if !node.runs()? {
+            seen.harmed.push("the agent".into());
+        }
+        self.look(&mut seen).await?;
+        Ok(seen)
+    }
+
+    /// Returns once the node works again.
+    async fn exhaust(&self, node: &Member, script: Option<&str>) -> Result<()> {
+        if let Some(script) = script {
+            self.start_pod(HOG, script, None, &json!({})).await?;
+            self.await_phase(HOG, "Failed").await?;
+        } else {
+            self.import_images(node).await?;
+            let is_noticed = async || {
+                let events = self.events("default", "EvictionThresholdMet").await?;
+                ensure!(events.contains(&self.name), "no threshold was met");
+                Ok(())
+            };
+            until(STEP_LIMIT, is_noticed).await?;
+        }
+        until(STEP_LIMIT, async || self.is_well().await).await?;
+        self.start_pod("after", "true", None, &json!({})).await?;
+        self.await_phase("after", "Running").await
+    }
+
+    /// Each is named by its digest too, as after a pull: the node deletes no image that it could not get again.
+    async fn import_images(&self, node: &Member) -> Result<()> {
+        let archive = node.folder.join("image.tar");
+        for number in 0..IMAGES {
+            let name = format!("example.test/filler-{number}");
+            let mut build = Command::new("sh");
+            run_async(build.args(["-c", BUILD_IMAGE]).arg(&archive).arg(&name)).await?;
+            let mut import = self.cluster.ctr(node);
+            import.args(["images", "import", "--digests", "--base-name", &name]);
+            // The node may delete it before it is unpacked.
+            if let Err(error) = run_async(import.arg(&archive)).await {
+                println!("        {name}: {error:#}");
+            }
+        }
+        Ok(std::fs::remove_file(archive)?)
+    }
+
+    /// Notes what became of the pods.
+    async fn look(&self, seen: &mut Exhaustion) -> Result<()> {
+        seen.evicted = self.events(&self.name, "Evicted").await?;
+        let pods = self.get(&self.pods()).await?;
+        for pod in pods["items"].as_array().context("items")? {
+            let (name, status) = (text(&pod["metadata"]["name"]), &pod["status"]);
+            let state = &status["containerStatuses"][0]["state"];
+            if name == HOG {
+                seen.was_oom_killed = state["terminated"]["reason"] == "OOMKilled";
+            } else if state["running"].is_null() && !seen.evicted.contains(&name) {
+                seen.harmed.push(name);
+            }
+        }
+        if self
+            .events("default", "NodeReady")
+            .await?
+            .iter()
+            .filter(|node| **node == self.name)
+            .count()
+            > 1
+        {
+            seen.harmed.push("the node".into());
+        }
+        Ok(())
+    }
+
+    /// Whom the Events of this reason are about, in their order, each as often as it was said.
+    async fn events(&self, namespace: &str, reason: &str) -> Result<Vec<String>> {
+        let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3D{reason}");
+        let mut list = self.get(&path).await?;
+        let events = list["items"].as_array_mut().context("items")?;
+        events.sort_by_key(|event| {
+            text(&event["metadata"]["resourceVersion"])
+                .parse::<u64>()
+                .ok()
+        });
+        let about = |event: &Json| {
+            let count = event["count"].as_u64().unwrap_or(1);
+            vec![text(&event["involvedObject"]["name"]); usize::try_from(count).unwrap_or(1)]
+        };
+        Ok(events.iter().flat_map(about).collect())
+    }
+
+    /// Ready, and under no pressure.
+    async fn is_well(&self) -> Result<()> {
+        let node = self.get(&format!("/api/v1/nodes/{}", self.name)).await?;
+        let conditions = node["status"]["conditions"].as_array();
+        for condition in conditions.context("the node has no status")? {
+            let is_true = condition["status"] == "True";
+            ensure!(is_true == (condition["type"] == "Ready"), "{condition}");
+        }
+        Ok(())
+    }
+
+    /// The container stays after its script, unless the kernel kills a process of it.
+    async fn start_pod(
+        &self,
+        name: &str,
+        script: &str,
+        class: Option<&str>,
+        requests: &Json,
+    ) -> Result<()> {
+        let script = format!("({script}); [ $? != 137 ] && exec sleep 3600");
+        let pod = json!({
+            "metadata": {"name": name},
+            "spec": {
+                "nodeName": self.name, "restartPolicy": "Never", "priorityClassName": class,
+                "containers": [{
+                    "name": "c", "image": IMAGE, "command": ["sh", "-c", script],
+                    "resources": {"requests": requests},
+                    "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
+                }],
+                "volumes": [{"name": "scratch", "emptyDir": {}}],
+            },
+        });
+        self.create(&self.pods(), &pod).await
+    }
+
+    async fn await_phase(&self, name: &str, phase: &str) -> Result<()> {
+        until(STEP_LIMIT, async || {
+            let status = self.get(&format!("{}/{name}", self.pods())).await?["status"].take();
+            ensure!(status["phase"] == phase, "{name} is not {phase}: {status}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn clean_up(&self) -> Result<()> {
+        for path in [
+            format!("/api/v1/nodes/{}", self.name),
+            format!("{}?gracePeriodSeconds=0", self.pods()),
+            format!("/api/v1/namespaces/{}", self.name),
+        ] {
+            let delete = async |api: &mut Api| {
+                let (status, _) = api.call(Method::DELETE, &path, "", CALL_LIMIT).await?;
+                ensure!(matches!(status, 200 | 202 | 404 | 409), "{path}: {status}");
+                Ok(())
+            };
+            asked(self.cluster, delete).await?;
+        }
+        Ok(())
+    }
+
+    fn pods(&self) -> String {
+        format!("/api/v1/namespaces/{}/pods", self.name)
+    }
+
+    async fn create(&self, path: &str, object: &Json) -> Result<()> {
+        asked(self.cluster, async |api: &mut Api| {
+            create(api, path, object).await
+        })
+        .await
+    }
+
+    async fn get(&self, path: &str) -> Result<Json> {
+        let body = self.cluster.api(0)?.get(path, CALL_LIMIT).await?;
+        Ok(serde_json::from_slice(&body)?)
+    }
+}
