@@ -1,4 +1,4 @@
-//! The directory of pods' volumes and of what drivers of volumes leave on the node: what a kubelet calls its root.
+//! The directory of pods' volumes and of what drivers of volumes and devices leave on the node: what a kubelet calls its root.
 //!
 //! Drivers run in pods that mount `/var/lib/kubelet` from their node and know no other path. So that path leads to this agent's own
 //! directory, unless something else has it. Must not know what the directories are used for.
@@ -16,10 +16,13 @@ const DIRECTORY: &str = "kubelet";
 const PODS: &str = "pods";
 const PLUGINS: &str = "plugins";
 const REGISTRY: &str = "plugins_registry";
+const DEVICE_PLUGINS: &str = "device-plugins";
+const POD_RESOURCES: &str = "pod-resources";
+const PARTS: [&str; 5] = [PODS, PLUGINS, REGISTRY, DEVICE_PLUGINS, POD_RESOURCES];
 
 /// The agent's equivalent of `/var/lib/kubelet`.
 #[derive(Debug, Clone)]
-pub(super) struct KubeletDir {
+pub(crate) struct KubeletDir {
     root: PathBuf,
 }
 
@@ -34,18 +37,14 @@ impl KubeletDir {
         };
         // As a kubelet's: what pods keep is not for every user of the machine.
         std::fs::set_permissions(&kubelet_dir.root, Permissions::from_mode(0o750))?;
-        for directory in [
-            kubelet_dir.pods(),
-            kubelet_dir.plugins(),
-            kubelet_dir.registry(),
-        ] {
-            std::fs::create_dir_all(directory)?;
+        for part in PARTS {
+            std::fs::create_dir_all(kubelet_dir.root.join(part))?;
         }
         if !ensure_symlinks(Path::new(WELL_KNOWN), &kubelet_dir.root) {
             tracing::warn!(
                 path = WELL_KNOWN,
                 to = %kubelet_dir.root.display(),
-                "the kubelet directory is in use by another program: set the kubelet directory of CSI drivers"
+                "the kubelet directory is in use by another program: set the kubelet directory of CSI drivers and device plugins"
             );
         }
         Ok(kubelet_dir)
@@ -53,7 +52,7 @@ impl KubeletDir {
 
     /// One that leads nowhere else.
     #[cfg(test)]
-    pub(super) fn at(root: &Path) -> KubeletDir {
+    pub(crate) fn at(root: &Path) -> KubeletDir {
         KubeletDir { root: root.into() }
     }
 
@@ -66,12 +65,22 @@ impl KubeletDir {
     }
 
     /// Where plugins make themselves known.
-    pub(super) fn registry(&self) -> PathBuf {
+    pub(crate) fn registry(&self) -> PathBuf {
         self.root.join(REGISTRY)
     }
 
-    /// A path as a driver says it, and the root under which that driver knows ours.
-    pub(super) fn resolve(&self, path: &Path) -> (PathBuf, PathBuf) {
+    /// Where device plugins have their sockets, beside the agent's.
+    pub(crate) fn device_plugins(&self) -> PathBuf {
+        self.root.join(DEVICE_PLUGINS)
+    }
+
+    pub(crate) fn pod_resources(&self) -> PathBuf {
+        self.root.join(POD_RESOURCES)
+    }
+
+    /// The socket that a driver names, and the root under which that driver knows ours.
+    pub(crate) fn resolve(&self, endpoint: &str) -> (PathBuf, PathBuf) {
+        let path = Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         match path.strip_prefix(WELL_KNOWN) {
             Ok(rest) => (self.root.join(rest), WELL_KNOWN.into()),
             Err(_) => (path.to_path_buf(), self.root.clone()),
@@ -89,7 +98,7 @@ impl KubeletDir {
 
 /// Removes the links from the well-known path into `agent_dir`.
 pub(crate) fn leave(agent_dir: &Path) -> io::Result<()> {
-    let parts = [PODS, PLUGINS, REGISTRY].map(|name| Path::new(WELL_KNOWN).join(name));
+    let parts = PARTS.map(|name| Path::new(WELL_KNOWN).join(name));
     let links = parts.into_iter().chain([WELL_KNOWN.into()]);
     let mut ours = links.filter(|link| link.read_link().is_ok_and(|to| to.starts_with(agent_dir)));
     ours.try_for_each(std::fs::remove_file)
@@ -113,7 +122,7 @@ fn ensure_symlinks(path: &Path, root: &Path) -> bool {
         || path.is_dir()
             && !path.is_symlink()
             && !path.join(KUBELET_MARKER).exists()
-            && [PODS, PLUGINS, REGISTRY]
+            && PARTS
                 .iter()
                 .all(|name| ensure_symlink(&path.join(name), &root.join(name)))
 }
@@ -147,7 +156,7 @@ mod tests {
         let at = |name: &str| directory.path().join(name);
         let [first, second, known] = ["first", "second", "var/known"].map(at);
         for root in [&first, &second] {
-            for part in [PODS, PLUGINS, REGISTRY] {
+            for part in PARTS {
                 std::fs::create_dir_all(root.join(part)).expect("made");
             }
         }
@@ -193,7 +202,7 @@ mod tests {
             root: "/data/agent/kubelet".into(),
         };
         let check = |endpoint: &str, socket: &str, shown: &str| {
-            let (found, root) = kubelet_dir.resolve(Path::new(endpoint));
+            let (found, root) = kubelet_dir.resolve(endpoint);
             assert_eq!(found, Path::new(socket));
             assert_eq!(
                 kubelet_dir.shown(&kubelet_dir.pods(), &root),

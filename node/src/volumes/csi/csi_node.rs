@@ -107,6 +107,12 @@ impl CsiNode {
         Ok(())
     }
 
+    /// Waits until the Node is known: the agent runs pods before a master answers.
+    pub(super) async fn node_is_known(&self) {
+        let mut node = self.node.clone();
+        let _ = node.wait_for(|node| node.metadata.uid.is_some()).await;
+    }
+
     /// Adds or updates a driver.
     pub(super) async fn install(&self, driver: &str, info: &NodeInfo) -> Result<(), NodeInfoError> {
         if info.node_id.is_empty() {

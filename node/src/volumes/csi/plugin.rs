@@ -13,8 +13,9 @@ use xebec_proto::csi as pb;
 use xebec_proto::csi::node_client::NodeClient;
 use xebec_proto::csi::node_service_capability::{Type as Capability, rpc};
 
-use super::{calls, connect};
+use super::calls;
 use crate::metrics;
+use crate::plugin_manager::socket::{self, connect};
 use crate::volumes::driver::{Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
 use crate::volumes::kubelet_dir::KubeletDir;
 
@@ -33,8 +34,7 @@ pub(super) struct Plugin {
 impl Plugin {
     /// A driver that says that it is at `endpoint`, a path as it knows it.
     pub(super) fn new(name: &str, kubelet_dir: &KubeletDir, endpoint: &str) -> Plugin {
-        let endpoint = endpoint.strip_prefix("unix://").unwrap_or(endpoint);
-        let (socket, root) = kubelet_dir.resolve(Path::new(endpoint));
+        let (socket, root) = kubelet_dir.resolve(endpoint);
         Plugin {
             name: name.into(),
             kubelet_dir: kubelet_dir.clone(),
@@ -66,14 +66,7 @@ impl Plugin {
     {
         let begun = Instant::now();
         let response = async { call(NodeClient::new(connect(&self.socket).await?)).await };
-        let response = match tokio::time::timeout(CALL_TIMEOUT, response).await {
-            Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
-            // The connection broke, not the driver's work: it may still be at it.
-            Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(
-                Status::unavailable(format!("error reading from server: {}", status.message())),
-            ),
-            Ok(response) => response.map(Response::into_inner),
-        };
+        let response = socket::call(CALL_TIMEOUT, response).await;
         let code = response.as_ref().err().map_or(Code::Ok, Status::code);
         metrics::driver_called(&self.name, method, code, begun.elapsed());
         response
