@@ -1,14 +1,16 @@
 //! Requests and limits of containers and pods in the kernel's terms: CPU shares and quota, QoS class, OOM score. Pure, except for
-//! `allocation`, which checkpoints them, and `cgroups`, which enforces them.
+//! `allocation`, which checkpoints them, `reserved`, which withholds some from pods, and `cgroups`, which enforces them.
 //!
 //! Upstream: `pkg/kubelet/cm`, `pkg/kubelet/qos`.
 
 pub(crate) mod allocation;
 pub(crate) mod cgroups;
 mod qos;
+pub(crate) mod reserved;
 mod sums;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use corev1_helpers::quantity::{milli, value};
 use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
@@ -20,6 +22,14 @@ pub(crate) use sums::{
     Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested,
 };
 
+use crate::agent::tasks::Tasks;
+use crate::config::AgentConfig;
+use crate::cpu_manager;
+use crate::error::AgentError;
+use crate::node::Machine;
+use crate::shared::Shared;
+use reserved::{Reservations, Reserve};
+
 /// Length of a CFS period, in microseconds.
 pub(crate) const CPU_PERIOD_US: i64 = 100_000;
 /// The smallest quota that the kernel takes, in microseconds.
@@ -28,6 +38,28 @@ const MIN_QUOTA_US: i64 = 1000;
 const MIN_SHARES: i64 = 2;
 /// The most shares that the kernel takes.
 const MAX_SHARES: i64 = 262_144;
+
+/// Rejects reservations and CPU settings that the machine cannot meet.
+pub(crate) fn check(config: &AgentConfig, machine: &Machine) -> Result<(), AgentError> {
+    let reservations = Reservations::of(config, machine);
+    let cpus = cpu_manager::check(&config.kubelet, reservations.total().cpu_millis);
+    cpus.map_err(|error| AgentError::Resources(error.into()))?;
+    let amounts = reservations.check(Reserve::capacity(machine));
+    amounts.map_err(|error| AgentError::Resources(error.into()))
+}
+
+/// Starts what keeps the limits of cgroups and the CPUs of containers as they should be.
+pub(crate) fn start(tasks: &Tasks, shared: &Arc<Shared>) {
+    let state = (shared.clone(), tasks.clone());
+    tasks.keep_running("cgroups-task", state, |(shared, tasks)| {
+        cgroups::enforce::run(shared, tasks)
+    });
+    tasks.keep_running(
+        "cpu-manager-task",
+        shared.clone(),
+        cpu_manager::reconcile::run,
+    );
+}
 
 fn get(map: &Option<BTreeMap<String, Quantity>>, name: &str) -> Option<Quantity> {
     map.as_ref().and_then(|m| m.get(name)).cloned()

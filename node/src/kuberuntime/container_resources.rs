@@ -1,4 +1,4 @@
-//! A container's resources as cgroup settings. Pure except for [`Kernel::read`].
+//! A container's resources as cgroup settings. Pure except for [`Kernel::read`] and the CPU manager's current choice.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`.
 
@@ -8,7 +8,13 @@ use std::path::Path;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
+use crate::cpu_manager::CpuManager;
+use crate::pod::spec;
+use crate::resources::cgroups::Cgroups;
 use crate::resources::{self, amount, limit_as_a_whole};
+
+/// Unlike 0, this also removes the quota of a running container.
+const NO_QUOTA: i64 = -1;
 
 /// What of the machine decides how resources are passed to the runtime.
 #[derive(Debug, Clone, Default)]
@@ -23,11 +29,15 @@ pub(crate) struct Kernel {
     pub(crate) counts_swap: bool,
     /// Sizes of huge pages, in bytes.
     pub(crate) huge_pages: Vec<u64>,
+    /// `--cpu-cfs-quota=false`.
+    pub(crate) ignores_cpu_limits: bool,
+    pub(crate) cpu_manager: CpuManager,
 }
 
 impl Kernel {
     /// Asks the kernel that runs.
-    pub(crate) fn read(memory_bytes: i64, unified: bool) -> Kernel {
+    pub(crate) fn read(memory_bytes: i64, cgroups: &Cgroups) -> Kernel {
+        let unified = cgroups.is_unified();
         let swap = if unified {
             // The root has no such file, whatever the kernel can.
             std::fs::read_dir("/sys/fs/cgroup")
@@ -55,6 +65,8 @@ impl Kernel {
                 .flatten()
                 .filter_map(size)
                 .collect(),
+            ignores_cpu_limits: !cgroups.settings().cpu_cfs_quota,
+            cpu_manager: cgroups.cpu_manager().clone(),
         }
     }
 }
@@ -98,6 +110,11 @@ pub(crate) fn linux_resources(
         unified: unified(kernel),
         ..Default::default()
     };
+    let cpus = kernel.cpu_manager.cpus(spec::uid(pod), &container.name);
+    if kernel.ignores_cpu_limits || cpus.as_ref().is_some_and(|cpus| cpus.is_exclusive) {
+        found.cpu_quota = NO_QUOTA;
+    }
+    found.cpuset_cpus = cpus.map(|cpus| cpus.set.to_string()).unwrap_or_default();
     if !kernel.unified && kernel.counts_swap {
         // Memory and swap together: no swap.
         found.memory_swap_limit_in_bytes = memory;
@@ -136,7 +153,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::pod::spec;
 
     fn of(kernel: &Kernel, container: Value, pod: Value) -> cri::LinuxContainerResources {
         let spec = json!({"containers": [{"name": "c", "resources": container}], "resources": pod});

@@ -1,328 +1,249 @@
-//! The cgroup tree above containers: `kubepods`, its QoS classes, one group for each pod. cgroup v1 and v2.
+//! The cgroup tree above containers: `kubepods`, its QoS classes, one group for each pod. cgroup v1 and v2, by cgroupfs or systemd.
 //!
-//! Limits of a pod as a whole are written here; those of containers are the runtime's. A kernel that refuses is logged: pods run
-//! without the outer limit rather than not at all.
+//! Limits of a pod as a whole are set here; those of containers are the runtime's. A pod whose limits cannot be set runs without
+//! them rather than not at all, and `enforce` tries again.
 //!
 //! Upstream: `pkg/kubelet/cm`.
 
-use std::path::{Path, PathBuf};
+mod driver;
+pub(super) mod enforce;
+mod limit;
+mod name;
+mod settings;
+mod systemd;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::{Mutex, Notify};
 
+pub(crate) use driver::Driver;
+use limit::Limit;
+pub(crate) use name::Cgroup;
+use settings::Settings;
+use tree::Tree;
+
+use super::reserved::{Reservations, Reserve};
+use super::{PodResources, pod_resources};
+use crate::config::AgentConfig;
+use crate::cpu_manager::CpuManager;
+use crate::kuberuntime::container_runtime::Runtime;
+use crate::node::Machine;
 use crate::pod::spec;
-use crate::resources::{self, CPU_PERIOD_US, PodResources, QosClass};
 
-/// Where the kernel shows cgroups.
-const ROOT: &str = "/sys/fs/cgroup";
-/// Controllers whose limits are written for pods.
-const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
-
-/// Who makes cgroups below a parent: the runtime itself, or systemd by slices.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Driver {
-    Cgroupfs,
-    Systemd,
+/// Why a limit is not in effect.
+#[derive(Debug, thiserror::Error)]
+enum CgroupError {
+    #[error("cannot write {}: {source}", path.display())]
+    File {
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    #[error("systemd unit {slice}: {source}")]
+    Systemd {
+        slice: String,
+        source: Box<zbus::Error>,
+    },
+    #[error("{path} uses {used} bytes of memory; its limit of {limit} is set once it uses less")]
+    InUse { path: String, used: u64, limit: u64 },
 }
 
 /// The cgroup tree of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Cgroups {
-    root: PathBuf,
-    unified: bool,
+    tree: Tree,
+    /// The driver of new pods.
     driver: Driver,
+    /// Whether somebody else may change the runtime's driver.
+    follows_runtime: bool,
+    settings: Settings,
+    cpu_manager: CpuManager,
+    /// Held while limits are set.
+    writing: Arc<Mutex<()>>,
+    requests_changed: Arc<Notify>,
+}
+
+/// The limit of processes on the whole node, if that runs in a container.
+pub(super) fn root_pid_limit() -> Option<u64> {
+    Tree::detect().read("/", Limit::Pids(None))
 }
 
 impl Cgroups {
-    /// The tree as the kernel has it: version 2 where it has controllers, else version 1.
+    /// The tree without settings: enough to read it, and to remove pods.
     pub(crate) fn detect(driver: Driver) -> Cgroups {
-        let controllers =
-            std::fs::read_to_string(format!("{ROOT}/cgroup.controllers")).unwrap_or_default();
         Cgroups {
-            root: ROOT.into(),
-            unified: !controllers.trim().is_empty(),
+            tree: Tree::detect(),
             driver,
+            follows_runtime: false,
+            settings: Settings::default(),
+            cpu_manager: CpuManager::default(),
+            writing: Arc::default(),
+            requests_changed: Arc::default(),
         }
+    }
+
+    /// Asks the runtime for its driver, and limits `kubepods` before the first pod starts.
+    pub(crate) async fn open(
+        config: &AgentConfig,
+        machine: &Machine,
+        runtime: &Runtime,
+    ) -> Cgroups {
+        let configured = config.kubelet.cgroup_driver.map(Driver::from);
+        let driver = Driver::in_use(&runtime.cri, runtime.cgroup_driver, configured).await;
+        let reservations = Reservations::of(config, machine);
+        let cgroups = Cgroups {
+            follows_runtime: runtime.cgroup_driver != Some(driver),
+            settings: Settings::new(&config.kubelet, Reserve::capacity(machine), reservations),
+            cpu_manager: CpuManager::open(config, reservations.total().cpu_millis),
+            ..Cgroups::detect(driver)
+        };
+        tracing::info!(
+            ?driver,
+            unified = cgroups.tree.unified,
+            "found the cgroup tree"
+        );
+        // Until the pods are known, Burstable ones may have as much as they can have requested.
+        let burstable = i64::try_from(machine.cpus * 1000).unwrap_or(0);
+        // `enforce` tries again at once, and reports.
+        let _ = cgroups
+            .restore_shared(burstable, enforce::Lower::Raise)
+            .await;
+        cgroups
     }
 
     /// Whether limits are those of version 2.
     pub(crate) fn is_unified(&self) -> bool {
-        self.unified
+        self.tree.unified
     }
 
     pub(crate) fn driver(&self) -> Driver {
         self.driver
     }
 
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub(crate) fn cpu_manager(&self) -> &CpuManager {
+        &self.cpu_manager
+    }
+
+    /// containerd keeps the driver of a sandbox for all its containers, whatever its configuration says by now.
+    fn driver_of(&self, cgroup: &Cgroup) -> Driver {
+        let other = self.driver.other();
+        match cgroup {
+            Cgroup::Pod(..) if self.tree.exists(&cgroup.path(other)) => other,
+            _ => self.driver,
+        }
+    }
+
+    /// Where a cgroup is, below the root of the tree.
+    pub(crate) fn path(&self, cgroup: &Cgroup) -> String {
+        cgroup.path(self.driver_of(cgroup))
+    }
+
+    /// The directory with a controller's files for a [`Self::path`].
+    pub(crate) fn directory(&self, controller: &str, path: &str) -> PathBuf {
+        self.tree.directory(controller, path)
+    }
+
     /// The `cgroup_parent` of a pod's containers.
     pub(crate) fn pod_parent(&self, pod: &Pod) -> String {
-        pod_parent(resources::qos_class(pod), spec::uid(pod), self.driver)
-    }
-
-    /// Creates the pod's cgroup and writes its limits.
-    pub(crate) fn create_pod(&self, pod: &Pod) {
-        if self.driver == Driver::Systemd {
-            return;
-        }
-        for directory in self.directories(&self.pod_parent(pod)) {
-            if let Err(error) = self.create(&directory) {
-                tracing::warn!(%error, path = %directory.display(), "failed to create the pod's cgroup");
-            }
-        }
-        self.limit_pod(pod, resources::pod_resources(pod));
-    }
-
-    /// Writes what the pod as a whole may use.
-    pub(crate) fn limit_pod(&self, pod: &Pod, sum: PodResources) {
-        if self.driver == Driver::Systemd {
-            return;
-        }
-        let parent = self.pod_parent(pod);
-        let writes = if self.unified {
-            limits_v2(sum)
-        } else {
-            limits_v1(sum)
-        };
-        self.write(&parent, writes);
-    }
-
-    fn write(&self, parent: &str, writes: Vec<ControlWrite>) {
-        for (controller, file, value) in writes {
-            let directory = self.directory(controller, parent);
-            if let Err(error) = std::fs::write(directory.join(file), &value) {
-                tracing::debug!(%error, parent, file, value, "failed to write a cgroup limit");
-            }
+        let cgroup = Cgroup::of(pod);
+        match self.driver_of(&cgroup) {
+            Driver::Cgroupfs => cgroup.path(Driver::Cgroupfs),
+            Driver::Systemd => cgroup.slice(),
         }
     }
 
-    /// Shares the processors out between the classes by what is asked for, in millicores: all pods have what the node gives, those
-    /// that ask for nothing have what is left.
-    pub(crate) fn update_qos_cgroups(&self, node: i64, burstable: i64) {
-        if self.driver == Driver::Systemd {
-            return;
-        }
-        let classes = [
-            ("/kubepods", node),
-            ("/kubepods/burstable", burstable),
-            ("/kubepods/besteffort", 0),
-        ];
-        for (class, asked) in classes {
-            if self.directory("cpu", class).is_dir() {
-                self.write(class, vec![weight(self.unified, asked)]);
-            }
-        }
+    /// Prepares the pod's cgroup for a new sandbox.
+    pub(crate) async fn create_pod(&self, pod: &Pod) {
+        let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
+        self.remove(&cgroup, self.driver.other()).await;
+        self.set(pod, self.driver, pod_resources(pod)).await;
     }
 
-    /// The memory that the pod uses now, in bytes; None where systemd keeps its cgroup.
-    pub(crate) fn pod_memory(&self, pod: &Pod) -> Option<i64> {
-        let file = if self.unified {
-            "memory.current"
-        } else {
-            "memory.usage_in_bytes"
-        };
-        let directory = self.directory("memory", &self.pod_parent(pod));
-        let text = std::fs::read_to_string(directory.join(file)).ok()?;
-        text.trim().parse().ok()
+    /// Sets what the pod as a whole may use.
+    pub(crate) async fn limit_pod(&self, pod: &Pod, sum: PodResources) {
+        let _writing = self.writing.lock().await;
+        self.set(pod, self.driver_of(&Cgroup::of(pod)), sum).await;
     }
 
     /// Removes the pod's cgroup with what is below it, now empty.
-    pub(crate) fn remove_pod(&self, uid: &str) {
-        if self.driver == Driver::Systemd {
-            return;
-        }
-        for class in [
-            QosClass::Guaranteed,
-            QosClass::Burstable,
-            QosClass::BestEffort,
-        ] {
-            let parent = pod_parent(class, uid, Driver::Cgroupfs);
-            for directory in self
-                .all_controllers()
-                .map(|d| d.join(parent.trim_start_matches('/')))
-            {
-                remove_tree(&directory);
+    pub(crate) async fn remove_pod(&self, uid: &str) {
+        let _writing = self.writing.lock().await;
+        for cgroup in Cgroup::candidates(uid) {
+            for driver in Driver::ALL {
+                self.remove(&cgroup, driver).await;
             }
         }
     }
 
-    /// The memory and CPU files' directory of a pod, for its statistics.
-    pub(crate) fn directory(&self, controller: &str, parent: &str) -> PathBuf {
-        let below = parent.trim_start_matches('/');
-        if self.unified {
-            self.root.join(below)
-        } else {
-            self.root.join(controller).join(below)
+    /// Has the CPU weights of the QoS classes follow the requests of their pods, soon.
+    pub(crate) fn update_qos_cgroups(&self) {
+        self.requests_changed.notify_one();
+    }
+
+    /// The memory that the pod uses now, in bytes.
+    pub(crate) fn pod_memory(&self, pod: &Pod) -> Option<i64> {
+        let used = self.tree.memory_usage(&self.path(&Cgroup::of(pod)))?;
+        i64::try_from(used).ok()
+    }
+
+    /// The CPUs that the kernel allows a container; None where the runtime keeps its cgroup elsewhere.
+    pub(crate) fn container_cpus(&self, pod: &Pod, id: &str) -> Option<String> {
+        let of_pod = self.directory("cpuset", &self.path(&Cgroup::of(pod)));
+        let names = [id.to_owned(), format!("cri-containerd-{id}.scope")];
+        let read = |name| std::fs::read_to_string(of_pod.join(name).join("cpuset.cpus")).ok();
+        names.into_iter().find_map(read)
+    }
+
+    fn pod_limits(&self, pod: &Pod, sum: PodResources) -> Vec<Limit> {
+        let is_pinned = self.cpu_manager.has_exclusive_cpus(spec::uid(pod));
+        self.settings.pod_limits(sum, is_pinned)
+    }
+
+    /// The limits as far as the kernel and the driver can keep them.
+    fn expressible(&self, driver: Driver, mut limits: Vec<Limit>) -> Vec<Limit> {
+        limits.retain(|limit| self.tree.supports(*limit));
+        match driver {
+            Driver::Cgroupfs => limits,
+            Driver::Systemd => limits.into_iter().map(Limit::rounded_for_systemd).collect(),
         }
     }
 
-    fn directories(&self, parent: &str) -> Vec<PathBuf> {
-        let count = if self.unified { 1 } else { CONTROLLERS.len() };
-        CONTROLLERS[..count]
-            .iter()
-            .map(|c| self.directory(c, parent))
-            .collect()
-    }
-
-    fn all_controllers(&self) -> Box<dyn Iterator<Item = PathBuf>> {
-        if self.unified {
-            return Box::new(std::iter::once(self.root.clone()));
+    async fn set(&self, pod: &Pod, driver: Driver, sum: PodResources) {
+        let limits = self.expressible(driver, self.pod_limits(pod, sum));
+        if let Err(error) = self.apply(&Cgroup::of(pod), driver, &limits).await {
+            tracing::warn!(%error, "failed to set the limits of the pod's cgroup");
         }
-        let entries = std::fs::read_dir(&self.root)
-            .into_iter()
-            .flatten()
-            .flatten();
-        Box::new(entries.map(|e| e.path()).filter(|p| p.is_dir()))
     }
 
-    fn create(&self, directory: &Path) -> std::io::Result<()> {
-        std::fs::create_dir_all(directory)?;
-        if self.unified {
-            let above: Vec<&Path> = directory
-                .ancestors()
-                .skip(1)
-                .take_while(|p| p.starts_with(&self.root))
-                .collect();
-            for ancestor in above.into_iter().rev() {
-                // One by one: a kernel without one of them refuses them all together.
-                for wanted in ["+cpu", "+memory", "+pids", "+cpuset", "+io"] {
-                    let _ = std::fs::write(ancestor.join("cgroup.subtree_control"), wanted);
-                }
-            }
+    async fn apply(
+        &self,
+        cgroup: &Cgroup,
+        driver: Driver,
+        limits: &[Limit],
+    ) -> Result<(), CgroupError> {
+        match driver {
+            Driver::Cgroupfs => self.tree.apply(&cgroup.path(driver), limits),
+            Driver::Systemd => systemd::apply(&cgroup.slice(), self.tree.unified, limits).await,
         }
-        Ok(())
     }
-}
 
-fn pod_parent(class: QosClass, uid: &str, driver: Driver) -> String {
-    let class = match class {
-        QosClass::Guaranteed => "",
-        QosClass::Burstable => "burstable",
-        QosClass::BestEffort => "besteffort",
-    };
-    match (driver, class) {
-        (Driver::Cgroupfs, "") => format!("/kubepods/pod{uid}"),
-        (Driver::Cgroupfs, class) => format!("/kubepods/{class}/pod{uid}"),
-        (Driver::Systemd, "") => format!("kubepods-pod{}.slice", uid.replace('-', "_")),
-        (Driver::Systemd, class) => format!("kubepods-{class}-pod{}.slice", uid.replace('-', "_")),
-    }
-}
-
-/// A line to write: controller, file, value.
-type ControlWrite = (&'static str, &'static str, String);
-
-/// The part of the processors that goes with a request in millicores, when there is not enough for all.
-fn weight(unified: bool, milli_cpu: i64) -> ControlWrite {
-    let shares = resources::cpu_shares(milli_cpu);
-    if unified {
-        // The kernel's weights are 1 to 10000 where shares were 2 to 262144.
-        let weight = 1 + ((shares - 2) * 9999) / 262_142;
-        ("cpu", "cpu.weight", weight.to_string())
-    } else {
-        ("cpu", "cpu.shares", shares.to_string())
-    }
-}
-
-fn limits_v1(sum: PodResources) -> Vec<ControlWrite> {
-    let or_none = |limit: i64, value: i64| if limit > 0 { value } else { -1 }.to_string();
-    let quota = resources::cpu_quota(sum.cpu_limit);
-    vec![
-        weight(false, sum.cpu_request),
-        ("cpu", "cpu.cfs_period_us", CPU_PERIOD_US.to_string()),
-        ("cpu", "cpu.cfs_quota_us", or_none(sum.cpu_limit, quota)),
-        (
-            "memory",
-            "memory.limit_in_bytes",
-            or_none(sum.memory_limit, sum.memory_limit),
-        ),
-    ]
-}
-
-fn limits_v2(sum: PodResources) -> Vec<ControlWrite> {
-    let or_max = |limit: i64, value: i64| {
-        if limit > 0 {
-            value.to_string()
-        } else {
-            "max".into()
+    async fn remove(&self, cgroup: &Cgroup, driver: Driver) {
+        let path = cgroup.path(driver);
+        if driver == Driver::Systemd
+            && self.tree.exists(&path)
+            && let Err(error) = systemd::stop(&cgroup.slice()).await
+        {
+            tracing::warn!(%error, "failed to stop the pod's slice");
         }
-    };
-    let quota = or_max(sum.cpu_limit, resources::cpu_quota(sum.cpu_limit));
-    vec![
-        weight(true, sum.cpu_request),
-        ("cpu", "cpu.max", format!("{quota} {CPU_PERIOD_US}")),
-        (
-            "memory",
-            "memory.max",
-            or_max(sum.memory_limit, sum.memory_limit),
-        ),
-    ]
-}
-
-fn remove_tree(directory: &Path) {
-    let Ok(entries) = std::fs::read_dir(directory) else {
-        return;
-    };
-    for entry in entries
-        .flatten()
-        .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()))
-    {
-        remove_tree(&entry.path());
-    }
-    if let Err(error) = std::fs::remove_dir(directory) {
-        tracing::debug!(%error, path = %directory.display(), "failed to remove a pod's cgroup");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parents_by_class_and_driver() {
-        assert_eq!(
-            pod_parent(QosClass::Guaranteed, "a-b", Driver::Cgroupfs),
-            "/kubepods/poda-b"
-        );
-        assert_eq!(
-            pod_parent(QosClass::BestEffort, "a-b", Driver::Cgroupfs),
-            "/kubepods/besteffort/poda-b"
-        );
-        assert_eq!(
-            pod_parent(QosClass::Burstable, "a-b", Driver::Systemd),
-            "kubepods-burstable-poda_b.slice"
-        );
-    }
-
-    /// Both kinds of trees, as plain directories.
-    #[test]
-    fn who_asks_for_nothing_gets_what_is_left() {
-        for (unified, file, expect) in [
-            (false, "cpu/{}/cpu.shares", ["2048", "512", "2", "512"]),
-            (true, "{}/cpu.weight", ["79", "20", "1", "20"]),
-        ] {
-            let root = tempfile::tempdir().expect("a directory");
-            let cgroups = Cgroups {
-                root: root.path().into(),
-                unified,
-                driver: Driver::Cgroupfs,
-            };
-            let pod = |uid: &str, resources: serde_json::Value| -> Pod {
-                let containers = serde_json::json!([{"name": "c", "resources": resources}]);
-                let pod = serde_json::json!({"metadata": {"uid": uid}, "spec": {"containers": containers}});
-                serde_json::from_value(pod).expect("a pod")
-            };
-            cgroups.create_pod(&pod("a", serde_json::json!({"requests": {"cpu": "500m"}})));
-            cgroups.create_pod(&pod("b", serde_json::json!({})));
-            cgroups.update_qos_cgroups(2000, 500);
-            let groups = [
-                "kubepods",
-                "kubepods/burstable",
-                "kubepods/besteffort",
-                "kubepods/burstable/poda",
-            ];
-            let read = |group: &str| {
-                let path = root.path().join(file.replace("{}", group));
-                std::fs::read_to_string(path).expect("a weight")
-            };
-            assert_eq!(groups.map(read), expect);
-        }
+        // In cgroup v1 the runtime has also made it in the hierarchies that systemd leaves alone.
+        self.tree.remove(&path);
     }
 }

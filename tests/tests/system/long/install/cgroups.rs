@@ -1,0 +1,23 @@
+//! The cgroup drivers under real systemd: slices and their limits, the change from 0.2.0 and back, an operator's containerd.
+
+use anyhow::Result;
+use tests::{Network, released, repository};
+
+use super::fresh::FreshMachine;
+use crate::packages::Packages;
+
+#[test]
+fn pods_run_in_slices_from_the_next_boot_on() -> Result<()> {
+    let network = Network::new()?;
+    let machine = FreshMachine::boot(network.host(11)?, "master-1")?;
+    machine.give(&Packages::get()?.file("xebec-bundle-*")?)?;
+    machine.run("tar -xf xebec-bundle-*.tar && xebec-bundle/install")?;
+    let directory = tempfile::tempdir()?;
+    if let Some(older) = released(&directory)? {
+        machine.give(&older)?;
+        machine.run("mv xebec older")?;
+    }
+    machine.give(&repository().join("tests/tests/system/long/install/cgroups.sh"))?;
+    println!("{}", machine.run("bash cgroups.sh >&2")?);
+    Ok(())
+}
