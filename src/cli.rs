@@ -10,6 +10,7 @@ pub mod explain_connection;
 mod feature_gates;
 pub mod install;
 mod known_flags;
+pub mod kubelet;
 pub mod network;
 pub mod node_agent;
 pub mod node_loss;
@@ -23,7 +24,7 @@ pub mod snapshot;
 pub mod state;
 pub mod upgrade;
 
-pub use parse::{parse, subcommand};
+pub use parse::{parse, parse_flags, subcommand};
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -106,6 +107,10 @@ pub enum Command {
     ExplainConnection(explain_connection::ExplainConnectionArgs),
     /// Remove the containers, mounts and network that a stopped server or agent has left running.
     Halt(install::HaltArgs),
+    /// Run the installed `ctr` with this node's containerd, in the namespace of Kubernetes.
+    Ctr(install::ClientArgs),
+    /// Run the installed `crictl` with this node's containerd.
+    Crictl(install::ClientArgs),
     /// Print a shell completion script.
     Completion { shell: clap_complete::Shell },
     /// Write the man pages to a directory.

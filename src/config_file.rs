@@ -9,13 +9,13 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, Command};
 use serde_json::{Map, Value};
 
+use crate::cli::kubelet;
+
 /// Flags whose one value is a whole list: given twice, the last one counts.
-const WHOLE_LISTS: [&str; 9] = [
-    "allowed-unsafe-sysctls",
+const WHOLE_LISTS: [&str; 7] = [
     "cluster-cidr",
     "cluster-dns",
     "controllers",
-    "eviction-hard",
     "load-balancer-pool",
     "node-external-ip",
     "node-ip",
@@ -53,18 +53,12 @@ fn in_file(file: &Path) -> String {
 
 /// The names and values of a file's text.
 pub fn parse(text: &str, command: &Command) -> Result<Map<String, Value>> {
-    let typed: Value = if text.trim().is_empty() {
-        Value::Null
-    } else {
-        serde_saphyr::from_str(text).context("this is not YAML")?
-    };
+    let (typed, written) = yaml(text)?;
     let entries = match &typed {
         Value::Null => return Ok(Map::new()),
         Value::Object(entries) => entries,
         _ => bail!("expected `flag: value` lines"),
     };
-    // A scalar with a tag is no text; it means what its tag says.
-    let written = written::as_written(text, &typed).unwrap_or_else(|_| typed.clone());
     let mut found = Map::new();
     for (key, value) in entries {
         let name = key.trim_start_matches('-').to_lowercase().replace('_', "-");
@@ -75,6 +69,23 @@ pub fn parse(text: &str, command: &Command) -> Result<Map<String, Value>> {
         ensure!(found.insert(name, value).is_none(), "{key} is set twice");
     }
     Ok(found)
+}
+
+/// A YAML or JSON document whose numbers and truth values are text, as they were written.
+pub fn scalars_as_text(text: &str) -> Result<Value> {
+    Ok(yaml(text)?.1)
+}
+
+/// A document as YAML understands it, and as it was written.
+fn yaml(text: &str) -> Result<(Value, Value)> {
+    let typed: Value = if text.trim().is_empty() {
+        Value::Null
+    } else {
+        serde_saphyr::from_str(text).context("this is not YAML")?
+    };
+    // A scalar with a tag is no text; it means what its tag says.
+    let written = written::as_written(text, &typed).unwrap_or_else(|_| typed.clone());
+    Ok((typed, written))
 }
 
 fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
@@ -93,7 +104,7 @@ fn meant(flag: &Arg, typed: &Value, written: &Value) -> Value {
             .collect();
     }
     let Some(text) = written.as_str() else {
-        return typed.clone();
+        return written.clone();
     };
     let kind = flag.get_value_parser().type_id();
     let is_switch = kind == TypeId::of::<bool>() || !flag.get_action().takes_values();
@@ -120,7 +131,16 @@ fn meant(flag: &Arg, typed: &Value, written: &Value) -> Value {
 fn flags_of(entries: Map<String, Value>, command: &Command) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     for (name, value) in entries {
+        let has_own_default =
+            |flag: &Arg| flag.is_require_equals_set() && flag.get_default_values().is_empty();
+        if let Some(text) = kubelet::list_text(&name, &value) {
+            flags.push(format!("--{name}={}", text.context(name.clone())?));
+            continue;
+        }
         match value {
+            Value::Bool(false) if find(command, &name).is_some_and(has_own_default) => {
+                flags.push(format!("--{name}=false"));
+            }
             Value::Array(items) if WHOLE_LISTS.contains(&name.as_str()) => {
                 let words: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
                 let words = words.with_context(|| format!("{name}: expected names"))?;
@@ -168,6 +188,8 @@ mod tests {
             ("controllers: ['*', -nodeipam]", "--controllers=*,-nodeipam"),
             ("controllers: '*'", "--controllers=*"),
             ("eviction-hard: [pid.available<5, nodefs.available<1%]", "--eviction-hard=pid.available<5,nodefs.available<1%"),
+            ("system-reserved: {cpu: 0.50, memory: 1Gi}\nnode-label: {v: 1.10}", "--system-reserved=cpu=0.50,memory=1Gi --node-label=v=1.10"),
+            ("selinux: no\nseccomp-default: yes\nnode-taint: [a:NoSchedule]", "--selinux=false --seccomp-default --node-taint=a:NoSchedule"),
             ("node-name: no\nlog-level: off", "--node-name=no --log-level=off"),
             ("node-name: 007\ndata-dir: 1e3", "--node-name=007 --data-dir=1e3"),
             ("HTTPS_PORT: '7443'\n--kubelet-port: 10_250", "--https-port=7443 --kubelet-port=10250"),

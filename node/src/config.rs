@@ -5,7 +5,8 @@
 //!
 //! Upstream: `pkg/kubelet/apis/config`.
 
-use std::collections::BTreeMap;
+mod kubelet;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -15,8 +16,11 @@ use ipnet::{IpNet, Ipv4Net};
 use node_network::{Backend, ProxyMode};
 use tokio::sync::watch;
 
+pub use self::kubelet::{
+    CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, KubeletConfig, PriorityGracePeriod,
+    Reserved, RuntimeConfig,
+};
 use crate::admission::UnsafeSysctls;
-use crate::node::EvictionHard;
 
 /// Port of the agent's TLS API, as the kubelet's.
 pub const DEFAULT_KUBELET_PORT: u16 = 10250;
@@ -24,8 +28,6 @@ pub const DEFAULT_KUBELET_PORT: u16 = 10250;
 pub const DEFAULT_HEALTHZ_PORT: u16 = 10248;
 /// Port of the service proxy's health, as kube-proxy's.
 pub const DEFAULT_PROXY_HEALTHZ_PORT: u16 = 10256;
-/// Pods that a node accepts by default, as the kubelet's.
-pub const DEFAULT_MAX_PODS: u32 = 110;
 
 /// PEM data, or a file that holds it. A file is read again whenever it is used, so a renewed certificate needs no restart.
 #[derive(Clone)]
@@ -76,16 +78,19 @@ pub struct NodeTaint {
     pub effect: String,
 }
 
-/// What is held back from pods: subtracted from capacity to get the node's allocatable.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Reserve {
-    /// Thousandths of a CPU.
-    pub cpu_millis: u64,
-    /// Bytes of memory.
-    pub memory_bytes: u64,
-    /// Bytes of the filesystem that holds `data_dir`.
-    pub ephemeral_storage_bytes: u64,
+impl std::fmt::Display for NodeTaint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let sign = if self.value.is_empty() { "" } else { "=" };
+        write!(f, "{}{sign}{}:{}", self.key, self.value, self.effect)
+    }
 }
+
+/// Decodes, defaults and validates the manifest of a static pod, for the node of that name.
+pub(crate) type ReadStaticPod =
+    fn(
+        &std::path::Path,
+        &str,
+    ) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Everything an agent needs to run.
 #[derive(Debug, Clone)]
@@ -108,6 +113,8 @@ pub struct AgentConfig {
     pub node_ips: Vec<IpAddr>,
     /// Finds the machine's address of the other family than the given one's. It becomes an InternalIP if the cluster has that family.
     pub second_address: fn(IpAddr) -> Option<IpAddr>,
+    /// The API server's rules, which this crate does not know.
+    pub read_static_pod: ReadStaticPod,
     /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
     pub settings: Option<watch::Receiver<ClusterSettings>>,
     /// Its ExternalIPs.
@@ -152,22 +159,22 @@ pub struct AgentConfig {
     pub load_balancer: bool,
     /// Which firewall the service proxy writes.
     pub proxy_mode: ProxyMode,
-    /// The most pods that this node accepts.
-    pub max_pods: u32,
-    /// Further labels that the node registers with.
-    pub node_labels: BTreeMap<String, String>,
-    /// Taints that the node registers with.
-    pub node_taints: Vec<NodeTaint>,
-    /// Held back from pods.
-    pub reserve: Reserve,
-    /// How much must stay free, or else the node reports pressure.
-    pub eviction_hard: EvictionHard,
+    /// What a kubelet can be told too.
+    pub kubelet: KubeletConfig,
+    /// The container runtime and its registries.
+    pub runtime: RuntimeConfig,
+    /// The folder of new local volumes, if it is not in `data_dir`.
+    pub local_storage_path: Option<PathBuf>,
+    /// These settings as the fields of a KubeletConfiguration, for `/configz`.
+    pub configz: serde_json::Map<String, serde_json::Value>,
     /// The sysctls that pods may set besides the safe ones.
     pub allowed_unsafe_sysctls: UnsafeSysctls,
     /// Ends replaceable pods when no master can be reached for as long as the cluster waits before it replaces them.
     pub self_fence: bool,
     /// Where the agent's parts report; `/healthz` shows it.
     pub health: Health,
+    /// Whether the machine is shutting down.
+    pub shutdown: crate::Shutdown,
 }
 
 impl AgentConfig {
@@ -191,6 +198,7 @@ impl AgentConfig {
             node_ip,
             node_ips: vec![node_ip],
             second_address: |_| None,
+            read_static_pod: |_, _| Err("this program reads no manifests".into()),
             settings: None,
             node_external_ips: Vec::new(),
             interface: None,
@@ -213,14 +221,14 @@ impl AgentConfig {
             dns: true,
             load_balancer: true,
             proxy_mode: ProxyMode::default(),
-            max_pods: DEFAULT_MAX_PODS,
-            node_labels: BTreeMap::new(),
-            node_taints: Vec::new(),
-            reserve: Reserve::default(),
-            eviction_hard: EvictionHard::default(),
+            kubelet: KubeletConfig::default(),
+            runtime: RuntimeConfig::default(),
+            local_storage_path: None,
+            configz: serde_json::Map::new(),
             allowed_unsafe_sysctls: UnsafeSysctls::default(),
             self_fence: false,
             health: Health::default(),
+            shutdown: crate::Shutdown::default(),
         }
     }
 }

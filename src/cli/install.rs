@@ -116,6 +116,17 @@ pub struct HaltArgs {
     pub purge: bool,
 }
 
+/// Arguments of `xebec ctr` and `xebec crictl`.
+#[derive(Args, Debug, Clone)]
+pub struct ClientArgs {
+    /// Data directory of the server or agent. Without it, that of the installed service, or else /var/lib/xebec.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Passed to the client; `help` lists its commands.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub arguments: Vec<std::ffi::OsString>,
+}
+
 /// The flags of `command` that were given, as entries of a configuration file. Paths become absolute.
 pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, Value>> {
     let mut settings = Map::new();
@@ -140,9 +151,7 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
                     .to_str()
                     .with_context(|| format!("--{name} is not UTF-8"))?,
             );
-            if !values.contains(&value) {
-                values.push(value);
-            }
+            add(&mut values, value);
         }
         let value = match flag.get_action() {
             ArgAction::SetTrue => true.into(),
@@ -152,4 +161,34 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
         settings.insert(name.to_owned(), value);
     }
     Ok(settings)
+}
+
+/// Adds a value of a repeated flag once. Of several `NAME=VALUE` the last one counts, so one that has been overridden moves to the end.
+fn add(values: &mut Vec<Value>, value: Value) {
+    fn name(value: &Value) -> Option<&str> {
+        value.as_str()?.split('=').next()
+    }
+    if values.iter().rfind(|one| name(one) == name(&value)) != Some(&value) {
+        values.retain(|one| *one != value);
+        values.push(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn what_is_installed_keeps_its_meaning() {
+        let command = crate::cli::subcommand("agent").no_binary_name(true);
+        let line = "--server s --node-label a=1,b=1 --node-label a=2 --node-label a=1,b=1 \
+            --kubelet-arg max-pods=7 --seccomp-default --selinux=false --pod-max-pids -1 --pod-manifest-path=";
+        let matches = command.clone().get_matches_from(line.split_whitespace());
+        let saved = super::settings(&command, &matches).unwrap();
+        let expected = json!({
+            "server": "s", "node-label": ["b=1", "a=2", "a=1"], "kubelet-arg": ["max-pods=7"], "seccomp-default": "true",
+            "selinux": "false", "pod-max-pids": "-1", "pod-manifest-path": "",
+        });
+        assert_eq!(json!(saved), expected);
+    }
 }

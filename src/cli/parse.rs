@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 
 use super::etcd_line::Line;
-use super::install::settings;
+use super::install::{CheckArgs, InstallArgs, Role, settings};
 use super::known_flags::KnownFlags;
 use super::{Cli, Command};
 use crate::config_file;
@@ -19,8 +19,31 @@ const STORE: &str = "store";
 /// The command that was asked for. Ends the process with clap's message where the arguments are wrong or ask for help.
 ///
 /// # Errors
-/// A configuration file that cannot be read, and flags of etcd that are refused.
+/// A configuration file that cannot be read, and flags of etcd or settings of the kubelet that are refused.
 pub fn parse(
+    arguments: Vec<OsString>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Cli> {
+    let mut cli = parse_flags(arguments, environment)?;
+    let node = match &mut cli.command {
+        Command::Server(args) => Some(&mut args.agent),
+        Command::Agent(args) => Some(&mut args.agent),
+        Command::Install(InstallArgs { role, .. }) | Command::Check(CheckArgs { role }) => {
+            Some(match role {
+                Role::Server(args) => &mut args.agent,
+                Role::Agent(args) => &mut args.agent,
+            })
+        }
+        _ => None,
+    };
+    if let Some(node) = node {
+        node.resolve()?;
+    }
+    Ok(cli)
+}
+
+/// As [`parse`], without the kubelet's settings: an error in their files must not stop a snapshot or a restore.
+pub fn parse_flags(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli> {

@@ -43,9 +43,12 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|runs| runs == Path::new(program))
     });
     changed |= install_unit(service, program)?;
+    let local_storage = role
+        .node()
+        .and_then(|n| n.kubelet.local_storage_path.as_deref());
     install_file(
         &service.mounts_file(),
-        mounts(role.data_dir())?.as_bytes(),
+        mounts(role.data_dir(), local_storage)?.as_bytes(),
         0o644,
     )?;
     if let Some(settings) = &args.settings {
@@ -124,7 +127,7 @@ fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
 }
 
 /// A drop-in that makes the service wait for the disks of its data. systemd does not follow links there.
-fn mounts(data_dir: &Path) -> Result<String> {
+fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
     let data_dir = std::path::absolute(data_dir)?;
     let parts = ["server/store", VOLUMES].map(|part| data_dir.join(part));
     let resolved = parts
@@ -135,6 +138,7 @@ fn mounts(data_dir: &Path) -> Result<String> {
     // What is below the data directory is named whether it exists yet or not.
     paths.extend(parts);
     paths.insert(data_dir);
+    paths.extend(local_storage.map(Path::to_owned));
     let mut text = "# Written by `xebec install`.\n[Unit]\n".to_owned();
     // systemd takes only normalized paths.
     for path in paths
@@ -285,8 +289,8 @@ mod tests {
         std::fs::create_dir_all(data.join("agent")).unwrap();
         std::fs::create_dir(&disk).unwrap();
         std::os::unix::fs::symlink(&disk, data.join("agent/storage")).unwrap();
-        let text = super::mounts(&data).unwrap();
-        for path in ["100%% data", "100%% data/server/store", "disk"] {
+        let text = super::mounts(&data, Some(&root.path().join("volumes"))).unwrap();
+        for path in ["100%% data", "100%% data/server/store", "disk", "volumes"] {
             let line = format!("RequiresMountsFor=\"{}/{path}\"\n", root.path().display());
             assert!(text.contains(&line), "{text}");
         }

@@ -91,7 +91,7 @@ fn installed() -> Result<Option<Box<ServerArgs>>> {
         "--config".into(),
         file.into(),
     ];
-    Ok(match cli::parse(line, [])?.command {
+    Ok(match cli::parse_flags(line, [])?.command {
         Command::Server(args) => Some(args),
         _ => None,
     })

@@ -11,20 +11,32 @@ use std::time::Duration;
 use k8s_cri::v1::{Container, ContainerState};
 use k8s_openapi::jiff::Timestamp;
 
+use crate::agent::tasks::Tasks;
+use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::kuberuntime::{container_config, labels, sandbox_config};
 
-/// How often sizes are looked at, as the kubelet's `containerLogMonitorInterval`.
-pub(crate) const PERIOD: Duration = Duration::from_secs(10);
-/// A longer log is rotated, in bytes, as the kubelet's `containerLogMaxSize`.
-pub(crate) const MAX_SIZE: u64 = 10 << 20;
-/// Logs of one container, the present one included, as the kubelet's `containerLogMaxFiles`.
-pub(crate) const MAX_FILES: usize = 5;
+/// The kubelet's `containerLogMaxSize`, `containerLogMaxFiles` and `containerLogMonitorInterval`.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    bytes: u64,
+    files: usize,
+    period: Duration,
+}
+
+pub(crate) fn start(tasks: &Tasks, cri: &Cri, config: &KubeletConfig) {
+    let limits = Limits {
+        bytes: config.container_log_max_size,
+        files: config.container_log_max_files,
+        period: config.container_log_monitor_interval,
+    };
+    tasks.keep_running("log-rotation", cri.clone(), move |cri| run(cri, limits));
+}
 
 /// Never returns.
-pub(crate) async fn run(cri: Cri) {
+async fn run(cri: Cri, limits: Limits) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(limits.period).await;
         let containers = match cri.list_containers(&[]).await {
             Ok(containers) => containers,
             Err(_) => continue,
@@ -34,10 +46,10 @@ pub(crate) async fn run(cri: Cri) {
             .filter(|c| c.state() == ContainerState::ContainerRunning);
         for (container, path) in running.filter_map(|c| log_path(c).map(|p| (c, p))) {
             let length = tokio::fs::metadata(&path).await.map_or(0, |m| m.len());
-            if length <= MAX_SIZE {
+            if length <= limits.bytes {
                 continue;
             }
-            if let Err(error) = rotate(&cri, &container.id, &path).await {
+            if let Err(error) = rotate(&cri, &container.id, &path, limits.files).await {
                 tracing::warn!(%error, path = %path.display(), "failed to rotate a container log");
             }
         }
@@ -70,7 +82,7 @@ enum RotateError {
     RemoveOld(#[source] std::io::Error),
 }
 
-async fn rotate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
+async fn rotate(cri: &Cri, id: &str, path: &Path, files: usize) -> Result<(), RotateError> {
     let stamp = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
     let aside = PathBuf::from(format!("{}.{stamp}", path.display()));
     tokio::fs::rename(path, &aside)
@@ -83,7 +95,7 @@ async fn rotate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
             .map_err(RotateError::Rename)?;
         return Err(RotateError::Reopen(status));
     }
-    for old in surplus(path).map_err(RotateError::RemoveOld)? {
+    for old in surplus(path, files).map_err(RotateError::RemoveOld)? {
         tokio::fs::remove_file(old)
             .await
             .map_err(RotateError::RemoveOld)?;
@@ -92,7 +104,7 @@ async fn rotate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
 }
 
 /// Logs rotated beyond those that are kept.
-fn surplus(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn surplus(path: &Path, files: usize) -> std::io::Result<Vec<PathBuf>> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(Vec::new());
     };
@@ -102,7 +114,7 @@ fn surplus(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found: Vec<PathBuf> = ours.map(|e| e.path()).collect();
     // The stamp in the name sorts by time.
     found.sort();
-    let keep = MAX_FILES - 1;
+    let keep = files.saturating_sub(1);
     Ok(found[..found.len().saturating_sub(keep)].to_vec())
 }
 
@@ -119,7 +131,7 @@ mod tests {
                 .expect("written");
         }
         std::fs::write(dir.path().join("10.log.20240101-000000"), "").expect("written");
-        let names: Vec<String> = surplus(&path)
+        let names: Vec<String> = surplus(&path, 5)
             .expect("listed")
             .iter()
             .filter_map(|p| p.extension().map(|e| e.to_string_lossy().into_owned()))

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `pkg/kubelet/kubelet_node_status.go`.
 
+mod spec;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -9,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use health::Check;
-use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
@@ -22,7 +24,7 @@ use tokio::sync::watch;
 
 use super::key::{self, NameTaken, NodeKey};
 use crate::agent::tasks::Tasks;
-use crate::config::{AgentConfig, NodeTaint};
+use crate::config::AgentConfig;
 use crate::enroll::settings;
 use crate::error::AgentError;
 use crate::{api, self_fence};
@@ -32,6 +34,8 @@ const RETRY: Duration = Duration::from_secs(1);
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// In the cluster's settings: another value after each restore or reset.
 const CLUSTER_ID: &str = "store-cluster-id";
+/// Tells a cloud controller manager which of the machine's addresses are its InternalIPs.
+const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 /// Just after a restore the settings may still be those of the snapshot. A Node that is missing for longer was deleted.
 const DELETED_AFTER: Duration = Duration::from_secs(60);
 
@@ -287,6 +291,13 @@ impl Registrar {
     fn publish(&self, node: Node) {
         let own = self.own.borrow().updated(&node);
         own.save(&self.config.data_dir);
+        let is_news =
+            self.state.borrow().node().is_none() || self.own.borrow().pod_cidrs != own.pod_cidrs;
+        if let Some(line) =
+            spec::small_range(self.config.kubelet.max_pods, &own.pod_cidrs).filter(|_| is_news)
+        {
+            tracing::warn!("{line}");
+        }
         self.own
             .send_if_modified(|known| std::mem::replace(known, own.clone()) != own);
         let node = Arc::new(node);
@@ -297,18 +308,10 @@ impl Registrar {
     }
 
     async fn create(&self, key: Option<&str>) -> kube::Result<Node> {
-        let taint = |t: &NodeTaint| Taint {
-            key: t.key.clone(),
-            value: (!t.value.is_empty()).then(|| t.value.clone()),
-            effect: t.effect.clone(),
-            time_added: None,
-        };
-        let taints: Vec<Taint> = self.config.node_taints.iter().map(taint).collect();
         let attach = "volumes.kubernetes.io/controller-managed-attach-detach";
         let annotations = self.annotations(key).into_iter();
-        let annotations = annotations.chain([(attach, Some("true"))]);
-        let annotations =
-            annotations.filter_map(|(name, value)| Some((name.into(), value?.into())));
+        let annotations = annotations.chain([(attach, Some("true".into()))]);
+        let annotations = annotations.filter_map(|(name, value)| Some((name.into(), value?)));
         let node = Node {
             metadata: ObjectMeta {
                 name: Some(self.config.node_name.clone()),
@@ -316,10 +319,7 @@ impl Registrar {
                 annotations: Some(annotations.collect()),
                 ..Default::default()
             },
-            spec: Some(NodeSpec {
-                taints: (!taints.is_empty()).then_some(taints),
-                ..Default::default()
-            }),
+            spec: Some(spec::initial(&self.config.kubelet)),
             status: None,
         };
         let node =
@@ -333,17 +333,25 @@ impl Registrar {
         let (mut labels, mut annotations) = (self.labels(), self.annotations(key));
         let is_labelled = *self.labelled.lock() == node.uid();
         labels.retain(|name, value| !is_labelled && node.labels().get(name) != Some(value));
-        annotations
-            .retain(|name, value| node.annotations().get(*name).map(String::as_str) != *value);
+        annotations.retain(|name, value| node.annotations().get(*name) != value.as_ref());
+        let provider_id = spec::missing_provider_id(&self.config.kubelet, node);
         let mut described = None;
-        if !labels.is_empty() || !annotations.is_empty() {
+        if !labels.is_empty() || !annotations.is_empty() || provider_id.is_some() {
             // With the version, so that of two machines only one gets a Node that names no key.
             let metadata = json!({"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations});
-            let (patch, params) = (json!({"metadata": metadata}), PatchParams::default());
+            let (mut patch, params) = (json!({"metadata": metadata}), PatchParams::default());
+            if let Some(id) = provider_id {
+                patch["spec"] = json!({"providerID": id});
+            }
             let (nodes, patch) = (self.nodes(), Patch::Merge(patch));
             described = Some(
                 api::with_heartbeat_timeout(nodes.patch(&node.name_any(), &params, &patch)).await?,
             );
+        }
+        if !is_labelled {
+            for line in spec::unapplied(&self.config.kubelet, node) {
+                tracing::warn!("{line}");
+            }
         }
         *self.labelled.lock() = node.uid();
         Ok(described)
@@ -358,9 +366,18 @@ impl Registrar {
     }
 
     /// None: the annotation must not be there.
-    fn annotations<'a>(&self, key: Option<&'a str>) -> BTreeMap<&'static str, Option<&'a str>> {
-        let fence = self.config.self_fence.then_some("true");
-        BTreeMap::from([(self_fence::ANNOTATION, fence), (key::ANNOTATION, key)])
+    fn annotations(&self, key: Option<&str>) -> BTreeMap<&'static str, Option<String>> {
+        let config = &self.config;
+        let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();
+        let is_external = config.kubelet.external_cloud_provider;
+        BTreeMap::from([
+            (
+                self_fence::ANNOTATION,
+                config.self_fence.then(|| "true".into()),
+            ),
+            (key::ANNOTATION, key.map(str::to_owned)),
+            (PROVIDED_NODE_IP, is_external.then(|| addresses.join(","))),
+        ])
     }
 
     fn labels(&self) -> BTreeMap<String, String> {
@@ -372,8 +389,8 @@ impl Registrar {
             ("beta.kubernetes.io/arch", self.architecture),
         ];
         let own = own.into_iter().map(|(k, v)| (k.to_string(), v.to_string()));
-        let given = self.config.node_labels.clone();
-        given.into_iter().chain(own).collect()
+        let given = self.config.kubelet.node_labels.clone();
+        own.chain(given).collect()
     }
 }
 

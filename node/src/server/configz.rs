@@ -6,47 +6,68 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use component_helpers::format_duration;
+use component_helpers::{Quantity, QuantityFormat, format_duration};
 use jiff::SignedDuration;
 use k8s_openapi::jiff;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Context, auth};
 use crate::config::{AgentConfig, Pem};
-use crate::kuberuntime::log_rotation;
 use crate::resources::cgroups::Driver;
-use crate::{cri, node};
+use crate::resources::reserved::Reserve;
+use crate::{cri, node, static_pods};
 
 /// Handles `GET /configz`.
 pub(super) async fn handle(State(context): State<Context>) -> Json<Value> {
     let shared = &context.shared;
     let node = shared.own_node.borrow().clone();
-    let driver = shared.cgroups.driver();
-    Json(
-        json!({"kubeletconfig": describe(&shared.config, driver, node.pod_cidr_text().as_deref())}),
-    )
+    let mut shown = describe(&shared.config, node.pod_cidr_text().as_deref());
+    // These defaults depend on the machine.
+    let settings = shared.cgroups.settings();
+    shown["systemReserved"] = resources(settings.reservations.system);
+    shown["kubeReserved"] = resources(settings.reservations.kube);
+    shown["podPidsLimit"] = settings.pod_pids.map_or(json!(-1), Value::from);
+    shown["cgroupDriver"] = match shared.cgroups.driver() {
+        Driver::Cgroupfs => "cgroupfs".into(),
+        Driver::Systemd => "systemd".into(),
+    };
+    Json(json!({"kubeletconfig": shown}))
+}
+
+fn resources(reserve: Reserve) -> Value {
+    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    let bytes = |value| Quantity::from_integer(signed(value), QuantityFormat::BinarySi);
+    let millis = |value| Quantity::from_milli(signed(value), QuantityFormat::DecimalSi);
+    let count = |value| Quantity::from_integer(signed(value), QuantityFormat::DecimalSi);
+    let all = [
+        ("cpu", millis(reserve.cpu_millis)),
+        ("memory", bytes(reserve.memory_bytes)),
+        ("ephemeral-storage", bytes(reserve.ephemeral_storage_bytes)),
+        ("pid", count(reserve.pids)),
+    ];
+    let some = all.into_iter().filter(|(_, amount)| !amount.is_zero());
+    some.map(|(name, amount)| (name, amount.to_string()))
+        .collect()
 }
 
 fn time(duration: Duration) -> String {
     format_duration(SignedDuration::try_from(duration).unwrap_or_default())
 }
 
-fn describe(config: &AgentConfig, driver: Driver, pod_cidr: Option<&str>) -> Value {
+fn describe(config: &AgentConfig, pod_cidr: Option<&str>) -> Value {
     let mut shown = endpoints(config);
-    for (key, value) in pods(config, driver) {
+    for (key, value) in pods(config) {
         shown[key] = value;
     }
-    let taints = config.node_taints.iter();
-    let taints = taints.map(|t| json!({"key": t.key, "value": t.value, "effect": t.effect}));
-    // As in Go, what is 0 or empty is not shown.
-    if config.read_only_port != 0 {
-        shown["readOnlyPort"] = config.read_only_port.into();
+    for (key, value) in &config.configz {
+        shown[key] = value.clone();
+    }
+    if config.kubelet.static_pod_path.is_none() {
+        let folder = config.data_dir.join(static_pods::DEFAULT_FOLDER);
+        shown["staticPodPath"] = folder.display().to_string().into();
     }
     if let Some(cidr) = pod_cidr {
         shown["podCIDR"] = cidr.into();
-    }
-    if !config.node_taints.is_empty() {
-        shown["registerWithTaints"] = taints.collect();
     }
     if let Pem::Path(path) = &config.client_ca {
         let file = path.display().to_string();
@@ -66,8 +87,6 @@ fn endpoints(config: &AgentConfig) -> Value {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "enableServer": true,
         "address": any,
-        "port": config.kubelet_port,
-        "healthzPort": config.healthz_port,
         "healthzBindAddress": "127.0.0.1",
         "authentication": {
             "x509": {},
@@ -83,16 +102,7 @@ fn endpoints(config: &AgentConfig) -> Value {
 }
 
 /// How it looks after itself and its pods.
-fn pods(config: &AgentConfig, driver: Driver) -> Vec<(&'static str, Value)> {
-    let thresholds = config.eviction_hard.to_string();
-    let thresholds = thresholds.split(',').filter_map(|t| t.split_once('<'));
-    let thresholds: Map<String, Value> = thresholds
-        .map(|(signal, least)| (signal.to_owned(), least.into()))
-        .collect();
-    let driver_name = match driver {
-        Driver::Cgroupfs => "cgroupfs",
-        Driver::Systemd => "systemd",
-    };
+fn pods(config: &AgentConfig) -> Vec<(&'static str, Value)> {
     vec![
         ("enableDebuggingHandlers", json!(true)),
         ("clusterDomain", json!(config.cluster_domain)),
@@ -116,21 +126,9 @@ fn pods(config: &AgentConfig, driver: Driver) -> Vec<(&'static str, Value)> {
         ),
         ("nodeLeaseDurationSeconds", json!(node::DURATION_SECONDS)),
         ("cgroupsPerQOS", json!(true)),
-        ("cgroupDriver", json!(driver_name)),
         ("runtimeRequestTimeout", json!(time(cri::REQUEST_TIMEOUT))),
         ("hairpinMode", json!("hairpin-veth")),
-        ("maxPods", json!(config.max_pods)),
         ("resolvConf", json!("/etc/resolv.conf")),
-        ("evictionHard", json!(thresholds)),
-        (
-            "containerLogMaxSize",
-            json!(format!("{}Mi", log_rotation::MAX_SIZE >> 20)),
-        ),
-        ("containerLogMaxFiles", json!(log_rotation::MAX_FILES)),
-        (
-            "containerLogMonitorInterval",
-            json!(time(log_rotation::PERIOD)),
-        ),
         ("registerNode", json!(true)),
         (
             "containerRuntimeEndpoint",
@@ -159,16 +157,13 @@ mod tests {
         let ip = std::net::IpAddr::from([192, 0, 2, 1]);
         let mut config =
             AgentConfig::new("https://a", pem(), identity(), identity(), "n", ip, "/data");
-        config.read_only_port = 10255;
-        let shown = describe(&config, Driver::Cgroupfs, Some("10.42.1.0/24"));
+        config.configz.insert("resolvConf".into(), "/own".into());
+        let shown = describe(&config, Some("10.42.1.0/24"));
         for (path, expect) in [
             ("/kind", json!("KubeletConfiguration")),
-            ("/port", json!(10250)),
-            ("/readOnlyPort", json!(10255)),
+            ("/resolvConf", json!("/own")),
             ("/podCIDR", json!("10.42.1.0/24")),
-            ("/evictionHard/memory.available", json!("104857600")),
             ("/nodeStatusReportFrequency", json!("5m0s")),
-            ("/containerLogMaxSize", json!("10Mi")),
             ("/authentication/x509/clientCAFile", json!("/ca.crt")),
         ] {
             assert_eq!(shown.pointer(path), Some(&expect), "{path} in {shown}");

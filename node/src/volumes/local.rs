@@ -1,4 +1,4 @@
-//! Local volumes: the claims of pods that need a disk and no storage system, kept by this agent below `DATA_DIR/agent/storage`.
+//! Local volumes: the claims of pods that need a disk and no storage system, kept by this agent in directories (`roots`).
 //!
 //! Each is a file of the claim's full size with a file system in it, behind a loop device; or a directory, where project quotas are
 //! switched on for the disk. Either way a volume that is full hurts nobody else, and what a claim was promised is there. The leader has
@@ -13,6 +13,7 @@ mod image;
 pub(super) mod loop_device;
 mod quota;
 mod report;
+mod roots;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -29,13 +30,14 @@ use super::exec::blocking;
 use super::mounts;
 use super::usage::fs_usage;
 use crate::config::AgentConfig;
-use crate::node::Supply;
+use crate::eviction::Supply;
 use capacity::{Reserved, rounded};
 use filesystem::Kind;
 use folder::{Description, Folders};
 use quota::{FIRST_PROJECT, Quotas};
 
 pub(crate) use report::publish_capacity;
+pub(crate) use roots::outside_volumes;
 
 /// The driver's name, in StorageClasses as the provisioner.
 pub(crate) const NAME: &str = "local.xebec.io";
@@ -73,8 +75,14 @@ pub(crate) struct ProvisionedVolume {
 
 /// The volumes of this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct LocalVolumes(Arc<Node>);
+pub(crate) struct LocalVolumes {
+    /// Where new volumes are made.
+    current: Arc<Node>,
+    /// Where they were made before.
+    earlier: Arc<[Arc<Node>]>,
+}
 
+/// The volumes of one directory.
 struct Node {
     name: String,
     folders: Folders,
@@ -94,12 +102,34 @@ impl LocalVolumes {
     /// Takes over what earlier agents have left, and clears away what they left undone.
     pub(crate) async fn open(config: &AgentConfig) -> Result<LocalVolumes> {
         let keep = Reserved {
-            eviction: config.eviction_hard.clone(),
-            system: config.reserve.ephemeral_storage_bytes,
+            eviction: config.kubelet.eviction_hard.clone(),
+            system: config
+                .kubelet
+                .system_reserved
+                .value("ephemeral-storage")
+                .unwrap_or(0),
         };
-        let (name, root) = (config.node_name.clone(), config.data_dir.join(DIRECTORY));
-        let node = blocking(move || Node::open(&name, &root, keep)).await?;
-        Ok(LocalVolumes(Arc::new(node)))
+        let (name, agent_dir) = (config.node_name.clone(), config.data_dir.clone());
+        let configured = config.local_storage_path.clone();
+        blocking(move || Self::open_roots(&name, &agent_dir, configured.as_deref(), &keep)).await
+    }
+
+    fn open_roots(
+        name: &str,
+        agent_dir: &Path,
+        configured: Option<&Path>,
+        keep: &Reserved,
+    ) -> Result<LocalVolumes> {
+        let roots = roots::open(agent_dir, configured)?;
+        let open = |root: &PathBuf| Node::open(name, root, keep.clone()).map(Arc::new);
+        let mut nodes = roots.iter().map(open).collect::<Result<Vec<_>>>()?;
+        // Two directories of one filesystem share its project ids.
+        let next = |node: &Arc<Node>| node.next_project.load(Ordering::Relaxed);
+        let next = nodes.iter().map(next).max().unwrap_or(FIRST_PROJECT);
+        let current = nodes.remove(0);
+        current.next_project.store(next, Ordering::Relaxed);
+        let earlier = nodes.into();
+        Ok(LocalVolumes { current, earlier })
     }
 
     /// Makes the volume, if it is not there yet.
@@ -127,8 +157,14 @@ impl LocalVolumes {
         handle: &str,
         work: impl FnOnce(&Node) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (node, handle) = (self.0.clone(), handle.to_string());
-        blocking(move || node.alone(&handle, work)).await
+        let (all, handle) = (self.clone(), handle.to_string());
+        blocking(move || {
+            let has_it = |node: &&Arc<Node>| node.folders.path(&handle).is_ok_and(|p| p.exists());
+            let nodes = [&all.current].into_iter();
+            let node = nodes.chain(&*all.earlier).find(has_it);
+            node.unwrap_or(&all.current).alone(&handle, work)
+        })
+        .await
     }
 }
 

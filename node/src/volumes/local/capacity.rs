@@ -4,7 +4,7 @@
 
 use tonic::Status;
 
-use crate::node::{EvictionHard, Resource, Supply};
+use crate::eviction::{Resource, Supply, Thresholds};
 use crate::volumes::driver::Result;
 
 const MIB: u64 = 1 << 20;
@@ -15,7 +15,7 @@ const MAX_HEADROOM_BYTES: u64 = 2 << 30;
 /// What volumes must leave alone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reserved {
-    pub(super) eviction: EvictionHard,
+    pub(super) eviction: Thresholds,
     /// Bytes that the administrator holds back for the system.
     pub(super) system: u64,
 }

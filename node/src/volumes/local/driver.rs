@@ -21,7 +21,7 @@ const DEFAULT_MOUNT_OPTIONS: &str = "noatime";
 #[async_trait]
 impl Driver for LocalVolumes {
     async fn info(&self) -> Result<NodeInfo> {
-        let name = self.0.name.clone();
+        let name = self.current.name.clone();
         Ok(NodeInfo {
             node_id: name.clone(),
             max_volumes: None,

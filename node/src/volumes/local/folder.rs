@@ -53,6 +53,12 @@ pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> Status {
     }
 }
 
+/// The folders of all volumes below `root`, also of those whose description is damaged.
+pub(super) fn volumes_in(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let all = std::fs::read_dir(root)?.flatten().map(|entry| entry.path());
+    Ok(all.filter(|path| path.join(DESCRIPTION).exists()).collect())
+}
+
 fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

@@ -65,7 +65,7 @@ pub(crate) async fn publish_capacity(shared: std::sync::Arc<Shared>, stop: Cance
                 () = tokio::time::sleep(LOOK_PERIOD) => {}
                 // A restore takes the annotations back, or the whole Node.
                 Ok(()) = own.changed() => tokio::time::sleep(BATCH_WINDOW).await,
-                () = volumes.0.changed.notified() => tokio::time::sleep(BATCH_WINDOW).await,
+                () = volumes.current.changed.notified() => tokio::time::sleep(BATCH_WINDOW).await,
             }
         }
     };
@@ -74,15 +74,16 @@ pub(crate) async fn publish_capacity(shared: std::sync::Arc<Shared>, stop: Cance
 
 impl LocalVolumes {
     async fn report(&self) -> CapacityReport {
-        let node = self.0.clone();
-        let report = tokio::task::spawn_blocking(move || node.report());
+        let all = self.clone();
+        let report = tokio::task::spawn_blocking(move || all.current.report(&all.earlier));
         report.await.unwrap_or_default()
     }
 }
 
 impl Node {
-    fn report(&self) -> CapacityReport {
+    fn report(&self, earlier: &[std::sync::Arc<Node>]) -> CapacityReport {
         let mut all = self.folders.all();
+        all.extend(earlier.iter().flat_map(|node| node.folders.all()));
         all.sort_by(|a, b| a.0.cmp(&b.0));
         let (used, unused): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, volume)| volume.used);
         let unused: Vec<_> = unused.into_iter().map(|(handle, _)| handle).collect();

@@ -57,7 +57,7 @@ impl Fixture {
     }
 
     fn image(&self, handle: &str) -> PathBuf {
-        let folder = self.volumes.0.folders.path(handle);
+        let folder = self.volumes.current.folders.path(handle);
         folder.expect("a handle").join(IMAGE)
     }
 
@@ -137,8 +137,7 @@ fn open(data_dir: &Path) -> LocalVolumes {
         eviction,
         system: 0,
     };
-    let node = Node::open("n", &data_dir.join(DIRECTORY), keep).expect("opened");
-    LocalVolumes(Arc::new(node))
+    LocalVolumes::open_roots("n", data_dir, None, &keep).expect("opened")
 }
 
 fn request(handle: &str, mib: u64) -> VolumeRequest {
@@ -236,7 +235,7 @@ async fn a_volume_grows_in_use_or_with_its_next_pod() {
         std::fs::write(target.path.join("kept"), name).expect("written");
         let grown = fixture
             .volumes
-            .0
+            .current
             .expand(name, 2 * mib * MIB)
             .expect("grown");
         assert_eq!(grown.bytes, 2 * mib * MIB);

@@ -71,14 +71,14 @@ async fn a_quota_holds_a_directory_to_its_size() {
         .create(request("v", 16))
         .await
         .expect("made");
-    let promised = fixture.volumes.0.disk().expect("read").free;
+    let promised = fixture.volumes.current.disk().expect("read").free;
     let target = fixture.give(&volume, "a").await;
     assert!(write_as_user(&target.path.join("one"), 8));
     assert!(
         !write_as_user(&target.path.join("two"), 32),
         "16 MiB are all"
     );
-    let left = fixture.volumes.0.disk().expect("read").free;
+    let left = fixture.volumes.current.disk().expect("read").free;
     assert!(
         promised.abs_diff(left) < 2 * MIB,
         "the space was promised before"
@@ -89,7 +89,7 @@ async fn a_quota_holds_a_directory_to_its_size() {
     fixture.take(&volume, &target).await;
     let next = request("next", 16);
     fixture.volumes.create(next).await.expect("made");
-    let projects = fixture.volumes.0.folders.all();
+    let projects = fixture.volumes.current.folders.all();
     let projects: Vec<_> = projects.iter().map(|(_, one)| one.project).collect();
     assert!(projects[0].is_some() && projects[0] != projects[1]);
     for handle in ["v", "next"] {

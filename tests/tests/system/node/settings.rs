@@ -1,0 +1,118 @@
+//! A node's settings from flags and a KubeletConfiguration take effect, and can change. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use tests::{Cluster, Kubectl, contains, eventually};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+const KUBELET_CONFIG: &str = "apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+maxPods: 30
+seccompDefault: true
+containerLogMaxSize: 1Ki
+containerLogMaxFiles: 2
+containerLogMonitorInterval: 3s
+kubeAPIQPS: 7
+";
+
+/// Starts a pod that logs without end, with the claim `claim` at /data.
+fn run_pod(kubectl: &Kubectl, name: &str, claim: &str) -> Result<()> {
+    let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": claim},
+         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+            "tolerations": [{"key": "edge", "operator": "Exists"}],
+            "terminationGracePeriodSeconds": 0,
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}],
+            "containers": [{"name": "c", "image": "xebec-example:1", "command": ["sh", "-c", "while seq 100; do sleep 1; done"],
+                "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}},
+    ]});
+    eventually("the objects are accepted", TIMEOUT, || {
+        kubectl.run_with("apply -f -", &objects.to_string())
+    })?;
+    kubectl.run(&format!(
+        "wait --for=condition=Ready pod/{name} --timeout=180s"
+    ))?;
+    Ok(())
+}
+
+fn node(kubectl: &Kubectl) -> Result<Value> {
+    let text = kubectl.run("get node node-1 -o json")?;
+    Ok(serde_json::from_str(&text)?)
+}
+
+fn logs_are_rotated(kubectl: &Kubectl, pod: &str) -> Result<()> {
+    let uid = kubectl.run(&format!("get pod {pod} -o jsonpath={{.metadata.uid}}"))?;
+    let mut rotated = std::collections::BTreeSet::new();
+    eventually("an older log has replaced another", TIMEOUT, || {
+        let files = std::fs::read_dir(format!("/var/log/pods/default_{pod}_{uid}/c"))?;
+        let names: Vec<_> = files.flatten().map(|file| file.file_name()).collect();
+        rotated.extend(names.iter().filter(|name| *name != "0.log").cloned());
+        ensure!(rotated.len() >= 2 && names.len() == 2, "{names:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn settings_take_effect_and_volumes_stay_found() -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let (file, disk) = (scratch.path().join("k.yaml"), scratch.path().join("disk"));
+    std::fs::write(&file, KUBELET_CONFIG)?;
+    let mut cluster = Cluster::with_node_and(&[
+        &format!("--kubelet-config={}", file.display()),
+        &format!("--default-local-storage-path={}", disk.display()),
+        "--kubelet-arg=max-pods=300",
+        "--kubelet-arg=cloud-provider=external",
+        "--node-label=site=a",
+        "--node-taint=edge:NoSchedule",
+    ])?;
+    let kubectl = cluster.kubectl()?;
+    let first = node(&kubectl)?;
+    assert_eq!(first["metadata"]["labels"]["site"], "a");
+    assert_eq!(first["status"]["capacity"]["pods"], "300");
+    contains(&first["spec"]["taints"].to_string(), "\"edge\"")?;
+    // As a cloud controller manager does; it fails if the taint is not there.
+    eventually("the cloud's taint is removed", TIMEOUT, || {
+        kubectl.run(&format!("taint node node-1 {UNINITIALIZED}-"))
+    })?;
+
+    run_pod(&kubectl, "first", "old")?;
+    kubectl.run("exec first -- cp /proc/1/status /data/status")?;
+    contains(
+        &kubectl.run("exec first -- cat /data/status")?,
+        "Seccomp:\t2",
+    )?;
+    logs_are_rotated(&kubectl, "first")?;
+    let shown = kubectl.run("get --raw /api/v1/nodes/node-1/proxy/configz")?;
+    let shown = &serde_json::from_str::<Value>(&shown)?["kubeletconfig"];
+    assert_eq!(shown["maxPods"], 300);
+    assert_eq!(shown["containerLogMaxSize"], "1Ki");
+    let log = std::fs::read_to_string(cluster.log())?;
+    contains(&log, "k.yaml has no effect")?;
+    contains(&log, "has addresses for 253 pods")?;
+    kubectl.run("delete pod first")?;
+
+    cluster.stop()?;
+    let dropped = ["--default-local-storage-path", "--kubelet-config"];
+    let arguments = &mut cluster.arguments;
+    arguments.retain(|flag| !dropped.iter().any(|name| flag.starts_with(name)));
+    arguments.extend(["--node-label=site=b", "--provider-id=test://1"].map(String::from));
+    cluster.spawn()?;
+    cluster.wait_ready()?;
+    eventually("the existing Node follows", TIMEOUT, || {
+        let node = node(&kubectl)?;
+        ensure!(node["metadata"]["labels"]["site"] == "b", "{node}");
+        ensure!(node["spec"]["providerID"] == "test://1", "{node}");
+        Ok(())
+    })?;
+    run_pod(&kubectl, "second", "old")?;
+    eventually("the volume has its data", TIMEOUT, || {
+        contains(&kubectl.run("exec second -- cat /data/status")?, "Seccomp")
+    })?;
+    let volume = kubectl.run("get pvc old -o jsonpath={.spec.volumeName}")?;
+    assert!(disk.join(volume).exists());
+    Ok(())
+}
