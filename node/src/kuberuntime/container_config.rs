@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
     AppArmorProfile, Container, Pod, PodSecurityContext, SecurityContext,
 };
 
+use crate::devices::RunOptions;
 use crate::kuberuntime::container_resources::{Kernel, linux_resources};
 use crate::kuberuntime::expand::expand;
 use crate::kuberuntime::labels;
@@ -27,6 +28,8 @@ pub(crate) struct Inputs {
     pub(crate) environment: Vec<(String, String)>,
     pub(crate) mounts: Vec<cri::Mount>,
     pub(crate) devices: Vec<cri::Device>,
+    /// What device plugins and DRA drivers add.
+    pub(crate) run_options: RunOptions,
     /// Groups that its volumes need.
     pub(crate) groups: Vec<i64>,
     /// The id of the container whose processes it shares.
@@ -39,6 +42,8 @@ pub(crate) struct Inputs {
     /// Whose user ids the pod has.
     pub(crate) users: cri::UserNamespace,
     pub(crate) kernel: Kernel,
+    /// Whether a container that names no seccomp profile gets the runtime's.
+    pub(crate) seccomp_default: bool,
 }
 
 /// The container's log, below the pod's log directory.
@@ -80,9 +85,10 @@ enum NonRootViolation {
 pub(crate) fn container_config(
     pod: &Pod,
     container: &Container,
-    inputs: Inputs,
+    mut inputs: Inputs,
 ) -> Result<cri::ContainerConfig, NonRootError> {
     check_non_root(pod, container, &inputs)?;
+    inputs.run_options.add_environment(&mut inputs.environment);
     let lookup = |name: &str| {
         inputs
             .environment
@@ -93,7 +99,7 @@ pub(crate) fn container_config(
     };
     let expanded =
         |list: &Option<Vec<String>>| list.iter().flatten().map(|a| expand(a, lookup)).collect();
-    Ok(cri::ContainerConfig {
+    let mut config = cri::ContainerConfig {
         metadata: Some(cri::ContainerMetadata {
             name: container.name.clone(),
             attempt: inputs.restart_count,
@@ -124,7 +130,9 @@ pub(crate) fn container_config(
         mounts: inputs.mounts,
         devices: inputs.devices,
         ..Default::default()
-    })
+    };
+    inputs.run_options.apply(&mut config);
+    Ok(config)
 }
 
 fn pod_context(pod: &Pod) -> PodSecurityContext {
@@ -273,6 +281,11 @@ fn security_context(
         .seccomp_profile
         .as_ref()
         .or(pod_context.seccomp_profile.as_ref());
+    let default = k8s_openapi::api::core::v1::SeccompProfile {
+        type_: "RuntimeDefault".into(),
+        localhost_profile: None,
+    };
+    let seccomp = seccomp.or(inputs.seccomp_default.then_some(&default));
     let mut supplemental_groups = sandbox_config::supplemental_groups(&pod_context);
     supplemental_groups.extend(&inputs.groups);
     let unmasked = own.proc_mount.as_deref() == Some("Unmasked");

@@ -1,0 +1,171 @@
+//! The claims that pods of this node use, and what their drivers have prepared. Pure.
+//!
+//! Upstream: `pkg/kubelet/cm/dra/claiminfo.go`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use serde::{Deserialize, Serialize};
+
+use super::ClaimError;
+
+/// A device as its driver has prepared it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::devices) struct Device {
+    pub(in crate::devices) pool: String,
+    pub(in crate::devices) name: String,
+    pub(in crate::devices) share_id: Option<String>,
+    /// None: it is for all requests of the claim.
+    pub(super) requests: Vec<String>,
+    pub(in crate::devices) cdi_ids: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::devices) struct Claim {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+    /// `DRIVER/POOL/DEVICE`, and whether no other claim may have it.
+    allocated: BTreeMap<String, bool>,
+    /// The devices by driver; None until it has prepared them, and once it may have begun to unprepare them.
+    pub(super) drivers: BTreeMap<String, Option<Vec<Device>>>,
+    /// Held while drivers are called for the claim: one pod may start while another ends.
+    #[serde(skip)]
+    pub(super) lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Claim {
+    pub(super) fn of(object: &ResourceClaim) -> Result<Claim, ClaimError> {
+        let name = object.metadata.name.clone().unwrap_or_default();
+        let Some(allocation) = object.status.as_ref().and_then(|s| s.allocation.as_ref()) else {
+            return Err(ClaimError::NotAllocated(name));
+        };
+        let mut claim = Claim {
+            namespace: object.metadata.namespace.clone().unwrap_or_default(),
+            name,
+            uid: object.metadata.uid.clone().unwrap_or_default(),
+            allocated: BTreeMap::new(),
+            drivers: BTreeMap::new(),
+            lock: Arc::default(),
+        };
+        for result in allocation.devices.iter().flat_map(|d| &d.results).flatten() {
+            let id = format!("{}/{}/{}", result.driver, result.pool, result.device);
+            let is_exclusive = result.share_id.is_none() && result.admin_access != Some(true);
+            claim.allocated.insert(id, is_exclusive);
+            claim.drivers.insert(result.driver.clone(), None);
+        }
+        Ok(claim)
+    }
+
+    /// The prepared devices of one request or of all, with their drivers.
+    pub(super) fn devices(&self, request: Option<&str>) -> Vec<(String, Device)> {
+        // A subrequest is `REQUEST/SUBREQUEST`.
+        let is_asked = |name: &String| name.split('/').next() == request || request.is_none();
+        let mut found = Vec::new();
+        for (driver, devices) in &self.drivers {
+            for device in devices.iter().flatten() {
+                if device.requests.is_empty() || device.requests.iter().any(is_asked) {
+                    found.push((driver.clone(), device.clone()));
+                }
+            }
+        }
+        found
+    }
+
+    fn forget_preparation(&mut self) {
+        self.drivers
+            .values_mut()
+            .for_each(|devices| *devices = None);
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Entry {
+    claim: Claim,
+    /// The UIDs of the pods that use it.
+    pods: BTreeSet<String>,
+}
+
+/// By the claim's UID.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Claims(BTreeMap<String, Entry>);
+
+impl Claims {
+    /// What drivers set up does not outlast a reboot.
+    pub(super) fn forget_preparation(&mut self) {
+        for entry in self.0.values_mut() {
+            entry.claim.forget_preparation();
+        }
+    }
+
+    pub(super) fn owners(&self) -> Vec<String> {
+        let pods = self.0.values().flat_map(|entry| &entry.pods);
+        pods.cloned().collect()
+    }
+
+    pub(super) fn of_pod(&self, pod: &str) -> Vec<Claim> {
+        let used = self.0.values().filter(|entry| entry.pods.contains(pod));
+        used.map(|entry| entry.claim.clone()).collect()
+    }
+
+    pub(super) fn find(&self, pod: &str, name: &str) -> Option<&Claim> {
+        let is_it = |entry: &&Entry| entry.claim.name == name && entry.pods.contains(pod);
+        self.0.values().find(is_it).map(|entry| &entry.claim)
+    }
+
+    /// The cluster deallocates the claim of a force-deleted pod while that still runs here. Its devices are not free yet.
+    pub(super) fn check(&self, new: &Claim) -> Result<(), ClaimError> {
+        for Entry { claim: old, .. } in self.0.values() {
+            let conflicts = |(id, is_exclusive): &(&String, &bool)| match old.uid == new.uid {
+                true => old.allocated != new.allocated,
+                false => **is_exclusive && new.allocated.get(*id) == Some(&true),
+            };
+            if let Some((device, _)) = old.allocated.iter().find(conflicts) {
+                return Err(ClaimError::InUse {
+                    device: device.clone(),
+                    claim: format!("{}/{}", old.namespace, old.name),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// A claim that is known stays as it is.
+    pub(super) fn add(&mut self, pod: &str, claim: Claim) {
+        let pods = BTreeSet::new();
+        let entry = self.0.entry(claim.uid.clone());
+        entry
+            .or_insert(Entry { claim, pods })
+            .pods
+            .insert(pod.into());
+    }
+
+    pub(super) fn unprepared_drivers(&self, claim: &str) -> Vec<String> {
+        let drivers = self.0.get(claim).into_iter().flat_map(|e| &e.claim.drivers);
+        let unprepared = drivers.filter(|(_, devices)| devices.is_none());
+        unprepared.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn set_prepared(&mut self, claim: &str, driver: &str, devices: Vec<Device>) {
+        if let Some(entry) = self.0.get_mut(claim) {
+            entry.claim.drivers.insert(driver.into(), Some(devices));
+        }
+    }
+
+    /// Whether the pod is the claim's last. Then a pod that comes later has it prepared again.
+    pub(super) fn begin_unprepare(&mut self, claim: &str, pod: &str) -> bool {
+        let is_last = |entry: &&mut Entry| entry.pods.iter().all(|other| other == pod);
+        let entry = self.0.get_mut(claim).filter(is_last);
+        entry
+            .map(|entry| entry.claim.forget_preparation())
+            .is_some()
+    }
+
+    pub(super) fn remove(&mut self, claim: &str, pod: &str) {
+        if let Some(entry) = self.0.get_mut(claim) {
+            entry.pods.remove(pod);
+        }
+        self.0.retain(|_, entry| !entry.pods.is_empty());
+    }
+}
