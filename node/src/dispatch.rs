@@ -1,21 +1,23 @@
-//! Dispatches pods to their workers: one worker for each uid, started when the pod is bound here or found in the runtime, ended when
-//! nothing of it is left.
+//! Dispatches pods to their workers: one worker for each uid, started when the pod is bound here, has a manifest or is found in the
+//! runtime, ended when nothing of it is left.
 //!
-//! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/config/apiserver.go`.
+//! It runs before any master has answered. Until the API's pods have been listed, those that have a checkpoint can be ended, but
+//! nothing of them is started, and nothing is cleaned up as an orphan.
+//!
+//! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/pod/pod_manager.go`.
 
-use std::collections::{HashMap, HashSet};
+mod api_source;
+mod orphans;
+mod static_source;
+
+use std::collections::{BTreeMap, HashMap};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 use health::ClockSteps;
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::Api;
-use kube::runtime::watcher::Event;
-use kube::runtime::{WatchStreamExt, watcher};
-use node_io::WatchBackoff;
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -23,17 +25,41 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use crate::admission::Rejection;
-use crate::kuberuntime::labels;
-use crate::pod::{Desired, Wakers, Worker, spec};
+use crate::pod::termination::Records;
+use crate::pod::{Desired, Progress, Termination, Wakers, Worker, spec};
 use crate::shared::Shared;
+
+pub(crate) use static_source::StaticPod;
 
 /// Wait before a pod gets another worker after one that panicked.
 const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
+
+/// The API's mirror pods of this node, by [`spec::full_name`].
+pub(crate) type Mirrors = BTreeMap<String, Arc<Pod>>;
 
 /// A running worker.
 struct Handle {
     desired: watch::Sender<Desired>,
     wakers: Wakers,
+}
+
+impl Handle {
+    /// The pod. A static one has no status but its worker's.
+    fn pod(&self) -> Arc<Pod> {
+        let pod = self.desired.borrow().pod.clone();
+        let status = self.wakers.progress.borrow().status.clone();
+        match status {
+            Some(status) => Arc::new(Pod {
+                status: Some(*status),
+                ..pod.as_ref().clone()
+            }),
+            None => pod,
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        !self.wakers.progress.borrow().stopped
+    }
 }
 
 /// All pods of this node.
@@ -44,16 +70,29 @@ pub(crate) struct Pods {
     stop: CancellationToken,
     /// Grows whenever something in the runtime changed.
     changes: watch::Sender<u64>,
+    /// Whether the API's pods have been listed once.
+    synced: watch::Sender<bool>,
+    /// Held from a pod's admission until it counts among the others.
+    admission: tokio::sync::Mutex<()>,
+    terminations: Records,
+    mirrors: watch::Sender<Mirrors>,
+    /// Signals that the worker of a static pod has begun or ended.
+    static_workers: watch::Sender<()>,
 }
 
 impl Pods {
     pub(crate) fn new(shared: Arc<Shared>, stop: CancellationToken) -> Arc<Pods> {
         Arc::new(Pods {
+            terminations: Records::new(&shared.config.data_dir),
             shared,
             handles: Arc::default(),
             tasks: TaskTracker::new(),
             stop,
             changes: watch::Sender::new(0),
+            synced: watch::Sender::new(false),
+            admission: tokio::sync::Mutex::default(),
+            mirrors: watch::Sender::new(Mirrors::new()),
+            static_workers: watch::Sender::new(()),
         })
     }
 
@@ -76,28 +115,32 @@ impl Pods {
         self.changes.subscribe()
     }
 
-    /// Ends and removes what the runtime has of a pod without a worker, once the API's pods are known.
-    pub(crate) fn clean_up_orphan(
-        &self,
-        labels: &HashMap<String, String>,
-        annotations: &HashMap<String, String>,
-    ) {
-        let is_known = self.shared.allocations.is_complete();
-        let Some((uid, pod)) = orphan(labels, annotations).filter(|_| is_known) else {
-            return;
-        };
-        let (pod, gone) = (Arc::new(pod), true);
-        let start = || self.start(uid.clone(), Desired { pod, gone }, None);
-        self.handles.lock().entry(uid.clone()).or_insert_with(start);
+    /// Whether the API's pods have been listed once. Before that, a pod that [`Self::list`] lacks may still exist.
+    pub(crate) fn is_synced(&self) -> bool {
+        *self.synced.borrow()
     }
 
-    /// The pods as they are known now.
+    /// Resolves once [`Self::is_synced`].
+    pub(crate) fn synced(&self) -> impl Future<Output = ()> + Send + use<> {
+        reaches(Some(self.synced.subscribe()), |synced| *synced)
+    }
+
+    /// The pods as they are known now, those that have ended too.
     pub(crate) fn list(&self) -> Vec<Arc<Pod>> {
-        self.handles
-            .lock()
-            .values()
-            .map(|h| h.desired.borrow().pod.clone())
-            .collect()
+        self.handles.lock().values().map(Handle::pod).collect()
+    }
+
+    /// The pods that were admitted and have not stopped, with the resources allocated to them.
+    pub(crate) fn active(&self) -> Vec<Arc<Pod>> {
+        let handles = self.handles.lock();
+        let active = handles.values().filter(|h| h.is_active()).map(Handle::pod);
+        // Nothing is known of an orphan but its name.
+        let pods: Vec<_> = active
+            .filter(|pod| !spec::containers(pod).is_empty())
+            .collect();
+        drop(handles);
+        let allocations = &self.shared.allocations;
+        pods.iter().map(|pod| allocations.allocated(pod)).collect()
     }
 
     /// The pod of that name, the newest if there are several.
@@ -106,35 +149,64 @@ impl Pods {
         found.retain(|p| spec::namespace(p) == namespace && spec::name(p) == name);
         found
             .into_iter()
-            .max_by_key(|p| p.metadata.creation_timestamp.clone())
+            .max_by_key(|p| (p.metadata.creation_timestamp.clone(), p.status.is_some()))
     }
 
-    /// Watches the pods that are bound to this node, until cancelled.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let api: Api<Pod> = Api::all(self.shared.client.clone());
-        let selector = format!("spec.nodeName={}", self.shared.config.node_name);
-        let stream = watcher(api, watcher::Config::default().fields(&selector))
-            .backoff(WatchBackoff::default());
-        let mut stream = std::pin::pin!(stream);
-        let mut listed: Vec<Pod> = Vec::new();
-        loop {
-            let event = tokio::select! {
-                event = stream.next() => event,
-                () = self.stop.cancelled() => None,
-            };
-            match event {
-                Some(Ok(Event::Init)) => listed.clear(),
-                Some(Ok(Event::InitApply(pod))) => listed.push(pod),
-                Some(Ok(Event::InitDone)) => {
-                    self.replace_all(std::mem::take(&mut listed)).await;
-                    self.shared.allocations.complete();
-                }
-                Some(Ok(Event::Apply(pod))) => self.take(pod).await,
-                Some(Ok(Event::Delete(pod))) => self.gone(pod),
-                Some(Err(error)) => tracing::info!(%error, "failed to watch pods"),
-                None => break,
-            }
+    /// Ends a pod and leaves it Failed, unless it has ended before. It takes effect at the call, and needs no master. The future
+    /// resolves when the pod's containers and sandbox have stopped.
+    pub(crate) fn kill(
+        &self,
+        uid: &str,
+        termination: Termination,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        if let Some(handle) = self.handles.lock().get(uid).filter(|h| h.is_active()) {
+            handle.desired.send_modify(|desired| {
+                let first = desired.termination.take();
+                let both = first.map(|first| first.followed_by(&termination));
+                desired.termination = Some(both.unwrap_or(termination));
+            });
         }
+        reaches(self.progress(uid), |progress| progress.stopped)
+    }
+
+    /// Stops a pod for a shutdown within `grace_period`, without ending it: it runs again after the reboot, or after [`Self::resume`].
+    /// The future resolves when its containers have stopped and its volumes are unmounted.
+    pub(crate) fn suspend(
+        &self,
+        uid: &str,
+        grace_period: Duration,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        if let Some(handle) = self.handles.lock().get(uid) {
+            let suspend = |desired: &mut Desired| desired.suspension = Some(grace_period);
+            handle.desired.send_modify(suspend);
+        }
+        reaches(self.progress(uid), |p| p.suspended || p.reclaimed)
+    }
+
+    /// Lets all suspended pods run again: the shutdown was cancelled.
+    pub(crate) fn resume(&self) {
+        for handle in self.handles.lock().values() {
+            let resume = |desired: &mut Desired| desired.suspension.take().is_some();
+            handle.desired.send_if_modified(resume);
+            handle.wakers.progress.send_modify(|p| p.suspended = false);
+        }
+    }
+
+    /// Resolves when a pod that ends has released its volumes and its cgroup.
+    pub(crate) fn reclaimed(&self, uid: &str) -> impl Future<Output = ()> + Send + use<> {
+        reaches(self.progress(uid), |progress| progress.reclaimed)
+    }
+
+    /// Resolves when the API shows the pod's final phase; never without a master.
+    pub(crate) fn reported(&self, uid: &str) -> impl Future<Output = ()> + Send + use<> {
+        let handles = self.handles.lock();
+        let object = handles.get(uid).map(|h| h.wakers.object.subscribe());
+        reaches(object, |pod| pod.as_deref().is_some_and(spec::has_ended))
+    }
+
+    fn progress(&self, uid: &str) -> Option<watch::Receiver<Progress>> {
+        let handles = self.handles.lock();
+        handles.get(uid).map(|h| h.wakers.progress.subscribe())
     }
 
     /// Has every worker look at its tokens and timers again when the clock steps. Never returns.
@@ -148,44 +220,20 @@ impl Pods {
         }
     }
 
-    /// A full list. What the node has taken before comes first: only beside that it is known what else fits.
-    async fn replace_all(&self, mut pods: Vec<Pod>) {
-        let listed = pods.iter().map(|p| spec::uid(p).to_string()).collect();
-        self.remove_unlisted(&listed).await;
-        let order = |p: &Pod| (self.is_new(p), p.metadata.creation_timestamp.clone());
-        pods.sort_by_cached_key(order);
-        for pod in pods {
-            self.take(pod).await;
-        }
-    }
-
-    async fn take(&self, pod: Pod) {
-        let rejection = if self.is_new(&pod) {
-            self.rejection(&pod).await
-        } else {
-            None
-        };
-        self.apply(pod, rejection);
-    }
-
     /// Whether the node has yet to decide about the pod. What it has taken has a directory, also after a restart of the agent.
     fn is_new(&self, pod: &Pod) -> bool {
         let uid = spec::uid(pod);
-        let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        !spec::is_terminal_phase(phase)
+        !spec::has_ended(pod)
             && pod.metadata.deletion_timestamp.is_none()
             && !self.handles.lock().contains_key(uid)
             && !self.shared.volumes.pod_dir(uid).exists()
+            && self.terminations.read(uid).is_none()
     }
 
     /// Runs admission; a rejection is also recorded as an Event.
     async fn rejection(&self, pod: &Pod) -> Option<Rejection> {
-        let Shared {
-            admitter,
-            allocations,
-            ..
-        } = &*self.shared;
-        let rejection = admitter.admit(pod, allocations).await.err()?;
+        let admitted = self.shared.admitter.admit(pod, &self.shared, self).await;
+        let rejection = admitted.err()?;
         let recorder = &self.shared.recorder;
         recorder.warning(
             pod,
@@ -196,115 +244,41 @@ impl Pods {
         Some(rejection)
     }
 
-    fn apply(&self, pod: Pod, rejection: Option<Rejection>) {
-        let uid = spec::uid(&pod).to_string();
-        let desired = Desired {
-            pod: Arc::new(pod),
-            gone: false,
-        };
-        let mut handles = self.handles.lock();
-        match handles.get(&uid) {
-            Some(handle) => {
-                handle.desired.send_if_modified(|old| {
-                    let changes = needs_sync(&old.pod, &desired.pod);
-                    *old = desired;
-                    changes
-                });
-                handle.wakers.status.notify_one();
-            }
-            None => {
-                let handle = self.start(uid.clone(), desired, rejection);
-                handles.insert(uid, handle);
-            }
-        }
-    }
-
-    fn gone(&self, pod: Pod) {
-        // Its resources are free for the scheduler now.
-        self.shared.allocations.remove(spec::uid(&pod));
-        if let Some(handle) = self.handles.lock().get(spec::uid(&pod)) {
-            handle.desired.send_replace(Desired {
-                pod: Arc::new(pod),
-                gone: true,
-            });
-        }
-    }
-
-    /// After a full list: pods that are not in it are gone, whether a worker or only the runtime knows them.
-    async fn remove_unlisted(&self, listed: &HashSet<String>) {
-        for (uid, handle) in self
-            .handles
-            .lock()
-            .iter()
-            .filter(|(uid, _)| !listed.contains(*uid))
-        {
-            tracing::info!(uid, "pod was deleted from the API");
-            self.shared.allocations.remove(uid);
-            handle.desired.send_modify(|d| d.gone = true);
-        }
-        let mut found: HashMap<String, Pod> = HashMap::new();
-        match self.shared.cri.list_sandboxes(&[]).await {
-            Ok(sandboxes) => found.extend(
-                sandboxes
-                    .iter()
-                    .filter_map(|s| orphan(&s.labels, &s.annotations)),
-            ),
-            Err(error) => tracing::warn!(%error, "failed to list sandboxes"),
-        }
-        for uid in self.shared.volumes.known_pods() {
-            let metadata = ObjectMeta {
-                uid: Some(uid.clone()),
-                ..Default::default()
-            };
-            found.entry(uid).or_insert_with(|| Pod {
-                metadata,
-                ..Default::default()
-            });
-        }
-        let mut handles = self.handles.lock();
-        for (uid, pod) in found {
-            if !listed.contains(&uid) && !handles.contains_key(&uid) {
-                tracing::info!(
-                    uid,
-                    pod = spec::format_pod(&pod),
-                    "cleaning up an orphaned pod"
-                );
-                let handle = self.start(
-                    uid.clone(),
-                    Desired {
-                        pod: Arc::new(pod),
-                        gone: true,
-                    },
-                    None,
-                );
-                handles.insert(uid, handle);
-            }
-        }
-    }
-
-    fn start(&self, uid: String, desired: Desired, rejection: Option<Rejection>) -> Handle {
+    fn start(&self, mut desired: Desired, rejection: Option<Rejection>) -> Handle {
         let wakers = Wakers::default();
-        let phase = desired.pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        if !desired.gone && !spec::is_terminal_phase(phase) && rejection.is_none() {
-            let worker = &wakers.runtime;
-            self.shared.allocations.add(&desired.pod, worker);
+        let pod = desired.pod.clone();
+        let uid = spec::uid(&pod).to_string();
+        if spec::has_ended(&pod) || rejection.is_some() {
+            wakers.progress.send_modify(|p| p.stopped = true);
+        } else if !desired.gone {
+            self.shared.allocations.add(&pod, &wakers.runtime);
+            desired.termination = self.terminations.read(&uid);
         }
-        let span = span(&desired.pod);
+        let span = span(&pod);
         let (sender, receiver) = watch::channel(desired);
         let work = work(self.shared.clone(), receiver, wakers.clone(), rejection);
         let (handles, stop) = (self.handles.clone(), self.stop.clone());
+        let static_workers = spec::is_static(&pod).then(|| self.static_workers.clone());
         self.tasks.spawn(async move {
             tokio::select! {
-                () = work.instrument(span) => {
-                    handles.lock().remove(&uid);
-                }
-                () = stop.cancelled() => {}
+                () = work.instrument(span) => drop(handles.lock().remove(&uid)),
+                () = stop.cancelled() => return,
+            }
+            if let Some(static_workers) = static_workers {
+                static_workers.send_replace(());
             }
         });
         Handle {
             desired: sender,
             wakers,
         }
+    }
+}
+
+/// Resolves when the value is as wanted, or nobody is left to change it.
+async fn reaches<T>(value: Option<watch::Receiver<T>>, is_reached: fn(&T) -> bool) {
+    if let Some(mut value) = value {
+        let _ = value.wait_for(is_reached).await;
     }
 }
 
@@ -332,51 +306,4 @@ async fn work(
         tracing::error!("pod worker panicked; restarting it");
         tokio::time::sleep(PANIC_RESTART_DELAY).await;
     }
-}
-
-/// Whether a worker must hear of the change: what the node itself wrote into the status is no news.
-fn needs_sync(old: &Pod, new: &Pod) -> bool {
-    let foreign = |pod: &Pod| -> Vec<(String, String)> {
-        let conditions = pod
-            .status
-            .iter()
-            .flat_map(|s| s.conditions.iter().flatten());
-        let gates = conditions.filter(|c| !crate::pod::status::is_own_condition(&c.type_));
-        gates.map(|c| (c.type_.clone(), c.status.clone())).collect()
-    };
-    let (a, b) = (&old.metadata, &new.metadata);
-    old.spec != new.spec
-        || a.labels != b.labels
-        || a.annotations != b.annotations
-        || a.generation != b.generation
-        || a.deletion_timestamp != b.deletion_timestamp
-        || a.deletion_grace_period_seconds != b.deletion_grace_period_seconds
-        || foreign(old) != foreign(new)
-}
-
-/// What the runtime remembers of a pod.
-fn orphan(
-    own: &HashMap<String, String>,
-    annotations: &HashMap<String, String>,
-) -> Option<(String, Pod)> {
-    // Without one it would have the directory of all pods.
-    let uid = own.get(labels::POD_UID).filter(|uid| !uid.is_empty())?;
-    let uid = uid.clone();
-    let grace = annotations
-        .get(labels::POD_TERMINATION_GRACE)
-        .and_then(|s| s.parse().ok());
-    let pod = Pod {
-        metadata: ObjectMeta {
-            name: own.get(labels::POD_NAME).cloned(),
-            namespace: own.get(labels::POD_NAMESPACE).cloned(),
-            uid: Some(uid.clone()),
-            ..Default::default()
-        },
-        spec: Some(PodSpec {
-            termination_grace_period_seconds: grace,
-            ..Default::default()
-        }),
-        status: None,
-    };
-    Some((uid, pod))
 }

@@ -6,9 +6,11 @@
 
 mod actions;
 pub(crate) mod backoff;
+pub(crate) mod checkpoint;
 mod conditions;
 mod containers;
 mod decide;
+mod devices;
 mod effects;
 pub(crate) mod ephemeral;
 mod error;
@@ -23,11 +25,14 @@ mod observe;
 pub(crate) mod observed;
 mod phase;
 mod resize;
+mod restart_all;
 mod sandbox;
 pub(crate) mod spec;
 pub(crate) mod status;
 mod status_writer;
 mod terminate;
+pub(crate) mod termination;
 mod worker;
 
-pub(crate) use worker::{Desired, Wakers, Worker};
+pub(crate) use termination::{Disruption, Termination};
+pub(crate) use worker::{Desired, Progress, Wakers, Worker};

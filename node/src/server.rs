@@ -12,6 +12,7 @@ mod limits;
 mod log_reader;
 mod logs;
 mod metrics;
+mod node_logs;
 mod pods;
 mod ports;
 mod routes;
@@ -51,8 +52,7 @@ struct Context {
     shared: Arc<Shared>,
     pods: Arc<Pods>,
     limits: Arc<Limits>,
-    samples: Arc<stats::Samples>,
-    sizes: stats::Sizes,
+    stats: crate::stats::Provider,
 }
 
 /// The certificates that the peer showed.
@@ -94,10 +94,9 @@ pub(crate) async fn serve(
     ));
     let context = Context {
         shared: shared.clone(),
+        stats: crate::stats::Provider::new(shared.clone(), pods.clone()),
         pods,
         limits: Arc::default(),
-        samples: Arc::default(),
-        sizes: stats::Sizes::default(),
     };
     for (listener, router) in [
         (listeners.read_only, routes::read_only(routes::readable())),

@@ -1,4 +1,4 @@
-//! The last stage of startup: what runs pods, once the node is registered and the container runtime responds.
+//! The last stage of startup: what runs pods. Static pods wait only for the container runtime, the API's for the node's registration too.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,9 +14,9 @@ use crate::config::AgentConfig;
 use crate::cri::runtime_features::RuntimeFeatures;
 use crate::dispatch::Pods;
 use crate::error::AgentError;
+use crate::images::node_credentials::NodeCredentials;
 use crate::images::pull::PullRecords;
 use crate::kuberuntime::container_resources::Kernel;
-use crate::kuberuntime::container_runtime::cgroup_driver;
 use crate::kuberuntime::fieldref::NodeFields;
 use crate::kuberuntime::resolv::ClusterDns;
 use crate::kuberuntime::user_ids::UserIds;
@@ -29,6 +29,7 @@ use crate::resources::allocation::Allocations;
 use crate::resources::cgroups::Cgroups;
 use crate::server::{self, Listeners};
 use crate::shared::Shared;
+use crate::static_pods;
 use crate::tunnel::{self, TunnelTargets};
 use crate::volumes::{self, ImageVolumes, LocalVolumes, Volumes};
 
@@ -41,12 +42,6 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     let startup = startup_check(&config.health);
     startup.pending("waiting for the container runtime");
     let version = agent.runtime.ready().await;
-    startup.pending("waiting for the node to be registered");
-    agent.registrar.registered().await;
-    if let Some(contact) = &agent.contact {
-        // The wait for a master does not count: the first renewal may come after the first list of pods.
-        contact.made(Instant::now());
-    }
     startup.pending("opening the pods' volumes");
     let shared = loop {
         match build_shared(agent, &version).await {
@@ -58,26 +53,46 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
         }
         tokio::time::sleep(RETRY).await;
     };
-    let tunnels = (shared.clone(), agent.servers.clone());
-    tasks.supervise("tunnels", tunnels, |(shared, servers), stop| {
-        tunnel::run(shared, servers, stop)
-    });
-    tasks.supervise("volumes-task", shared.volumes.clone(), Volumes::run);
-    tasks.supervise("volume-capacity", shared.clone(), volumes::publish_capacity);
     let pods = Pods::new(shared.clone(), tasks.stop.clone());
-    tasks.keep_running("pod-watch", pods.clone(), Pods::run);
+    let saved = pods.restore().await;
     tasks.keep_running("clock-watch", pods.clone(), Pods::watch_clock_steps);
     let events = (shared.cri.clone(), pods.clone());
     tasks.supervise("pleg", events, |(cri, pods), stop| {
         pleg::run(cri, pods, stop)
     });
-    serve(agent, listeners, shared, pods);
+    crate::devices::start(tasks, &shared, &pods);
+    crate::shutdown::start(tasks, &shared, &pods);
+    let collector = crate::gc::start(tasks, shared.clone(), pods.clone());
+    let conditions = agent.conditions.clone();
+    crate::eviction::start(tasks, shared.clone(), pods.clone(), collector, conditions);
+    crate::resources::start(tasks, &shared);
+    serve(agent, listeners, shared.clone(), pods.clone());
+    static_pods::start(tasks, &shared, &pods, saved).await;
+    startup.pending("waiting for the node to be registered");
+    agent.registrar.registered().await;
+    start_registered(agent, shared, pods);
     startup.pass();
     tracing::info!(
         node = config.node_name,
         port = config.kubelet_port,
         "the node agent is running"
     );
+}
+
+/// Starts what needs the node's object.
+fn start_registered(agent: &Agent, shared: Arc<Shared>, pods: Arc<Pods>) {
+    let tasks = &agent.tasks;
+    if let Some(contact) = &agent.contact {
+        // The first renewal may come after the first list of pods.
+        contact.made(Instant::now());
+    }
+    let tunnels = (shared.clone(), agent.servers.clone());
+    tasks.supervise("tunnels", tunnels, |(shared, servers), stop| {
+        tunnel::run(shared, servers, stop)
+    });
+    tasks.supervise("volumes-task", shared.volumes.clone(), Volumes::run);
+    tasks.supervise("volume-capacity", shared, volumes::publish_capacity);
+    tasks.keep_running("pod-watch", pods, Pods::run);
 }
 
 /// The ports were bound at the start, so that one that is taken is an error of the command. A restart binds them again.
@@ -118,8 +133,7 @@ async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentErr
 async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared, AgentError> {
     let (config, client) = (&agent.config, &agent.client);
     let (runtime, machine) = (&agent.runtime, &agent.machine);
-    let (cpu_millis, memory_bytes, disk_bytes) =
-        allocatable(machine, &config.reserve, &config.eviction_hard);
+    let (cpu_millis, memory_bytes, disk_bytes) = allocatable(machine, config);
     let host_ips: Vec<_> = config.node_ips.iter().map(ToString::to_string).collect();
     let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let (volumes, local_volumes) = open_volumes(agent).await?;
@@ -131,7 +145,8 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
     *agent.runtime_features.write() = RuntimeFeatures::of(&status);
     let name = &version.runtime_name;
     let image_volumes = ImageVolumes::new(volumes.pods_dir(), &runtime.cri, name, &status);
-    let cgroups = Cgroups::detect(cgroup_driver(&runtime.cri, &status).await);
+    let cgroups = Cgroups::open(config, machine, runtime).await;
+    let cpu_manager = cgroups.cpu_manager().clone();
     let pulls = config.data_dir.join("image-pulls");
     Ok(Shared {
         config: config.as_ref().clone(),
@@ -144,10 +159,11 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
         admitter: admitter(agent, capacity, signed(disk_bytes)),
         user_ids: UserIds::new(volumes.pods_dir()),
         pull_records: PullRecords::open(&pulls, &runtime.cri).await,
-        kernel: Kernel::read(signed(machine.memory_bytes), cgroups.is_unified()),
-        allocations: Allocations::new(volumes.pods_dir().to_path_buf(), capacity),
+        kernel: Kernel::read(signed(machine.memory_bytes), &cgroups),
+        allocations: Allocations::new(volumes.pods_dir().to_path_buf(), capacity, cpu_manager),
         volumes: Arc::new(volumes),
-        image_volumes,
+        image_volumes: image_volumes.with_snapshotter(runtime.snapshotter()),
+        node_credentials: NodeCredentials::new(config),
         local_volumes,
         sources: SourceCache::new(client, agent.services.clone()),
         cgroups,
@@ -167,6 +183,7 @@ async fn build_shared(agent: &Agent, version: &VersionResponse) -> Result<Shared
             memory_bytes: signed(memory_bytes),
             ephemeral_storage_bytes: signed(disk_bytes),
         },
+        devices: agent.devices.clone(),
         host_ports: agent.host_ports.clone(),
         policy_gate: agent.policy_gate.clone(),
         tunnel_targets: TunnelTargets::default(),
@@ -182,6 +199,7 @@ fn admitter(agent: &Agent, capacity: Amount, disk_bytes: i64) -> Admitter {
         node: agent.registrar.seen.clone(),
         allocatable: allocatable_resources(config, machine, capacity, disk_bytes),
         runtime_features: agent.runtime_features.clone(),
+        devices: agent.devices.capacities(),
         app_armor: has_app_armor(),
         sysctls: Allowlist::new(&machine.kernel, &config.allowed_unsafe_sysctls),
     }
@@ -202,7 +220,7 @@ fn allocatable_resources(
         ("cpu", capacity.cpu),
         ("memory", capacity.memory),
         ("ephemeral-storage", disk_bytes),
-        ("pods", config.max_pods.into()),
+        ("pods", config.kubelet.max_pods.into()),
     ];
     let usual = usual.map(|(name, amount)| (name.to_string(), amount));
     usual.into_iter().chain(huge_pages).collect()

@@ -16,6 +16,8 @@ pub(crate) enum KillReason {
     LivenessProbe,
     /// The startup probe failed.
     StartupProbe,
+    /// Another container's exit restarts all: there is no grace period.
+    RestartAll,
     /// It is in an unknown state.
     Unknown,
 }

@@ -8,10 +8,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
 
 use super::observed::Observed;
-use super::{resize, spec};
+use super::{resize, restart_all, spec};
 
 /// Condition types that the node writes; all others belong to somebody else.
-pub(crate) const KUBELET_CONDITIONS: [&str; 7] = [
+pub(crate) const KUBELET_CONDITIONS: [&str; 8] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -19,7 +19,12 @@ pub(crate) const KUBELET_CONDITIONS: [&str; 7] = [
     "PodScheduled",
     resize::PENDING,
     resize::IN_PROGRESS,
+    restart_all::CONDITION,
 ];
+
+/// Others write this condition too: it is the node's only with [`BY_KUBELET`].
+pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
+pub(super) const BY_KUBELET: &str = "TerminationByKubelet";
 
 struct ConditionState {
     type_: &'static str,
@@ -60,7 +65,7 @@ pub(crate) fn conditions(
     let containers_ready = containers_ready(pod, status);
     let drafts = [
         ready_to_start(pod, observed),
-        initialized(pod, status),
+        initialized(pod, observed, status, previous),
         ready(pod, &containers_ready),
         containers_ready,
         ConditionState::yes("PodScheduled"),
@@ -74,6 +79,7 @@ pub(crate) fn conditions(
     };
     let mut list: Vec<PodCondition> = drafts
         .into_iter()
+        .chain(restarting(pod, observed, status))
         .map(|d| {
             let old = written(d.type_).filter(|c| c.status == d.status);
             let transition = old
@@ -101,12 +107,43 @@ pub(crate) fn conditions(
         .as_ref()
         .and_then(|s| s.conditions.as_deref())
         .unwrap_or_default();
-    list.extend(
-        api.iter()
-            .filter(|c| !KUBELET_CONDITIONS.contains(&c.type_.as_str()))
-            .cloned(),
-    );
+    let disruption = observed.disruption.as_ref();
+    if let Some(disruption) = disruption.filter(|_| status.phase.as_deref() == Some("Failed")) {
+        let old = written(DISRUPTION_TARGET).filter(|c| c.status == "True");
+        let transition = old.and_then(|c| c.last_transition_time.clone());
+        list.push(PodCondition {
+            type_: DISRUPTION_TARGET.into(),
+            status: "True".into(),
+            reason: Some(disruption.reason.clone()),
+            message: Some(disruption.message.clone()),
+            last_transition_time: Some(transition.unwrap_or(Time(now))),
+            observed_generation: pod.metadata.generation,
+            ..Default::default()
+        });
+    }
+    let is_foreign = |c: &&PodCondition| {
+        !KUBELET_CONDITIONS.contains(&c.type_.as_str()) && list.iter().all(|o| o.type_ != c.type_)
+    };
+    let foreign: Vec<PodCondition> = api.iter().filter(is_foreign).cloned().collect();
+    list.extend(foreign);
     list
+}
+
+fn restarting(pod: &Pod, observed: &Observed, status: &PodStatus) -> Option<ConditionState> {
+    const TYPE: &str = restart_all::CONDITION;
+    restart_all::has_rule(pod).then(|| match status.phase.as_deref() {
+        Some("Succeeded") => ConditionState::no(TYPE, "PodCompleted", String::new()),
+        Some("Failed") => ConditionState::no(TYPE, "PodFailed", String::new()),
+        _ if restart_all::is_restarting(pod, observed) => ConditionState {
+            reason: Some("RestartAllContainersStarted"),
+            message: Some("container exited with restart policy rule".into()),
+            ..ConditionState::yes(TYPE)
+        },
+        _ => ConditionState {
+            status: "False",
+            ..ConditionState::yes(TYPE)
+        },
+    })
 }
 
 fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
@@ -124,7 +161,12 @@ fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
     }
 }
 
-fn initialized(pod: &Pod, status: &PodStatus) -> ConditionState {
+fn initialized(
+    pod: &Pod,
+    observed: &Observed,
+    status: &PodStatus,
+    previous: &PodStatus,
+) -> ConditionState {
     let statuses = status
         .init_container_statuses
         .as_deref()
@@ -155,7 +197,10 @@ fn initialized(pod: &Pod, status: &PodStatus) -> ConditionState {
             ..ConditionState::yes("Initialized")
         };
     }
-    if incomplete.is_empty() {
+    // A restart of all containers does not undo it.
+    let mut before = previous.conditions.iter().flatten();
+    let was = before.any(|c| c.type_ == "Initialized" && c.status == "True");
+    if incomplete.is_empty() || (was && observed.pod_restarts > 0) {
         return ConditionState::yes("Initialized");
     }
     let message = format!(

@@ -25,7 +25,7 @@ pub(super) fn decide(
                 alive = true;
                 match reason_to_kill(pod, container, running, observed) {
                     Some(kill) => actions.push(kill),
-                    None => resize::decide(container, running, observed, actions),
+                    None => resize::decide(pod, container, running, observed, actions),
                 }
             }
             Some(unknown) if unknown.state == State::Unknown => {

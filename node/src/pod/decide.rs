@@ -14,7 +14,7 @@ use k8s_openapi::jiff;
 
 use super::actions::{Action, KillReason};
 use super::observed::{Container, Observed, Sandbox, State, Waiting};
-use super::{containers, ephemeral, init, spec};
+use super::{containers, ephemeral, init, resize, restart_all, spec};
 
 /// Dead containers kept for each name, for `kubectl logs --previous` and the last state.
 const DEAD_CONTAINERS_KEPT: usize = 1;
@@ -27,7 +27,11 @@ pub(crate) fn decide(pod: &Pod, observed: &Observed, now: Timestamp) -> Vec<Acti
     let Some(sandbox) = usable_sandbox(pod, observed) else {
         return replace_sandbox(pod, observed);
     };
-    let mut actions = Vec::new();
+    let mut actions = restart_all::decide(pod, observed);
+    if !actions.is_empty() {
+        return actions;
+    }
+    resize::decide_pod(pod, observed, &mut actions);
     ephemeral::decide(pod, observed, now, &mut actions);
     match init::decide(pod, observed, sandbox, now, &mut actions) {
         init::Progress::Failed => return vec![Action::Finish],
@@ -92,7 +96,7 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
         .iter()
         .any(|c| match observed.latest(&c.name) {
             Some(last) if last.state == State::Exited => {
-                spec::restarts_after(pod, c, last.exit_code)
+                observed.is_before_restart(last) || spec::restarts_after(pod, c, last.exit_code)
             }
             Some(_) => spec::restart_policy(pod) != "Never",
             None => true,
@@ -100,6 +104,7 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
     let init_failed = spec::init_containers(pod).iter().any(|c| {
         observed
             .latest(&c.name)
+            .filter(|l| !observed.is_before_restart(l))
             .is_some_and(|l| l.failed() && !spec::restarts_after(pod, c, l.exit_code))
     });
     any && !init_failed
@@ -120,7 +125,8 @@ pub(super) fn start(pod: &Pod, container: &Spec, observed: &Observed, now: Times
     let name = container.name.clone();
     let last = observed.latest(&name);
     let crashed_at = last
-        .filter(|c| c.state == State::Exited && !observed.is_replaced(c))
+        .filter(|c| c.state == State::Exited)
+        .filter(|c| !observed.is_replaced(c) || restart_all::is_trigger(pod, c))
         .map(Container::finished);
     if let (Some(event), Some(backoff)) = (crashed_at, observed.backoff.get(&name))
         && let Some(until) = backoff.until(event, now)

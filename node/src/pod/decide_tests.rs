@@ -54,6 +54,7 @@ fn container(notation: &str) -> Container {
         message: String::new(),
         restart_count: 0,
         hash: String::new(),
+        pod_restarts: 0,
         log_path: String::new(),
     }
 }
@@ -261,4 +262,39 @@ fn a_replaced_container_has_a_successor() {
         .backoff
         .insert("a".into(), Backoff::next(None, at(90), at(90)));
     assert_eq!(text(&decide(&spec, &ended, at(101))), "start a 1");
+}
+
+/// The steps of a restart of all containers, as `NAME STATE RESTARTS_OF_ALL` are found.
+#[test]
+fn one_exit_restarts_all_containers_once() {
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});
+    let ruled =
+        |name| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": [rule]});
+    let init = json!([{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]);
+    let spec = json!({"restartPolicy": "Never", "initContainers": init, "containers": [ruled("a"), ruled("b")]});
+    let pod = pod(spec);
+    let check = |found: &str, expect: &str| {
+        let mut seen = observed(&[]);
+        for one in found.split(", ") {
+            let (state, count) = one.rsplit_once(' ').expect("a count");
+            seen.containers.push(Container {
+                pod_restarts: count.parse().expect("a number"),
+                ..container(state)
+            });
+        }
+        seen.pod_restarts = restart_all::count(&pod, &seen);
+        let steps = text(&decide(&pod, &seen, at(200)));
+        assert_eq!(steps.replace(" is restarted with all others", ""), expect);
+    };
+    check("i 0 0, s running 0, a 0 0, b running 0", "");
+    let kills = "kill b (Container b); kill s (Container s)";
+    check("i 0 0, s running 0, a 1 0, b running 0", kills);
+    check("i 0 0, s 137 0, a 1 0, b 137 0", "start i 1");
+    check("i running 1, s 137 0, a 1 0, b 137 0", "");
+    check("i 0 1, s 137 0, a 1 0, b 137 0", "start s 1");
+    check("i 0 1, s running 1, a 1 0, b 0 0", "start a 1; start b 1");
+    check("i 0 1, s running 1, a running 1, b running 1", "");
+    check("i 0 1, s running 1, a 0 1, b 1 1", "kill s (Container s)");
+    check("i 0 1, s running 1, a 0 1, b 0 1", "finish");
+    check("i 1 1, s 137 0, a 1 0, b 137 0", "finish");
 }

@@ -16,7 +16,8 @@ use super::ephemeral;
 use super::error::ConfigError;
 use super::images::Images;
 use super::mounts::{self, Mounts};
-use super::observed::{State, Waiting};
+use super::observed::{Container as Seen, State, Waiting};
+use super::restart_all;
 use super::sandbox::Isolation;
 use super::spec;
 use super::worker::Worker;
@@ -63,7 +64,9 @@ impl Worker {
         let mut acted = false;
         for step in steps {
             acted |= match step {
-                Action::CreateSandbox { attempt } => self.create_sandbox(pod, attempt).await,
+                Action::CreateSandbox { attempt } => {
+                    self.prepare_devices(pod).await && self.create_sandbox(pod, attempt).await
+                }
                 Action::StopSandbox { id } => {
                     let stopped = self.shared.cri.stop_sandbox(&id).await;
                     self.report_result("stop the sandbox", stopped)
@@ -93,11 +96,13 @@ impl Worker {
                     restart_count,
                     crashed_at,
                 } => {
-                    // One at a time: the status reports each as soon as it runs.
-                    return self
-                        .start(pod, &sources, &name, restart_count, crashed_at)
-                        .await
-                        || acted;
+                    let start = self.start(pod, &sources, &name, restart_count, crashed_at);
+                    let started = start.await;
+                    // One at a time: the status reports each as soon as it runs. But those that restart together start together.
+                    if !restart_all::has_rule(pod) {
+                        return started || acted;
+                    }
+                    started
                 }
                 Action::Hold { .. } | Action::Finish => false,
             };
@@ -181,7 +186,15 @@ impl Worker {
 
     /// No container runs before the rules of its pod's NetworkPolicies are in the kernel.
     async fn wait_for_network_policies(&self, pod: &Pod) -> Result<(), StartError> {
-        let enforced = self.shared.policy_gate.wait(spec::uid(pod)).await;
+        let (gate, uid) = (&self.shared.policy_gate, spec::uid(pod));
+        let sandbox = self.observed.ready_sandbox().map(|s| &s.id);
+        let has_run = |c: &Seen| Some(&c.sandbox_id) == sandbox && c.state != State::Created;
+        // A static pod waits for no master: the kernel keeps the rules of its sandbox, and a new one gets those last known.
+        let enforced = match spec::is_static(pod) {
+            true if self.observed.containers.iter().any(has_run) => Ok(()),
+            true => gate.wait_for_last_known(uid).await,
+            false => gate.wait(uid).await,
+        };
         enforced.map_err(|error| StartError {
             // The wait is the delay.
             retry_at: Timestamp::now(),
@@ -298,6 +311,7 @@ impl Worker {
             image_ref: image.id,
             environment,
             mounts: mounts.await??,
+            run_options: self.shared.devices.run_options(pod, container).await?,
             devices,
             groups,
             target_id,
@@ -306,8 +320,14 @@ impl Worker {
             image_username: image.username,
             users: isolation.users,
             kernel: self.shared.kernel.clone(),
+            seccomp_default: self.shared.config.kubelet.seccomp_default,
         };
-        Ok(container_config(pod, container, inputs)?)
+        let mut config = container_config(pod, container, inputs)?;
+        if self.observed.pod_restarts > 0 {
+            let (key, count) = (restart_all::ANNOTATION, self.observed.pod_restarts);
+            config.annotations.insert(key.into(), count.to_string());
+        }
+        Ok(config)
     }
 
     /// The running container whose processes this one shall see.
@@ -390,6 +410,9 @@ impl Worker {
     }
 
     fn grace(&self, pod: &Pod, name: &str, reason: KillReason) -> i64 {
+        if reason == KillReason::RestartAll {
+            return 0;
+        }
         let container = spec::container(pod, name);
         let of_probe = container.and_then(|c| match reason {
             KillReason::LivenessProbe => c.liveness_probe.as_ref(),

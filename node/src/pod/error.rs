@@ -17,6 +17,8 @@ pub(super) enum ConfigError {
     #[error(transparent)]
     NonRoot(#[from] NonRootError),
     #[error(transparent)]
+    Devices(#[from] crate::devices::DeviceError),
+    #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
 

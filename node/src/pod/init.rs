@@ -28,7 +28,8 @@ pub(super) fn decide(
     now: Timestamp,
     actions: &mut Vec<Action>,
 ) -> Progress {
-    let here = |name: &str| observed.latest(name).filter(|c| c.sandbox_id == sandbox.id);
+    let counts = |c: &&Container| c.sandbox_id == sandbox.id && !observed.is_before_restart(c);
+    let here = |name: &str| observed.latest(name).filter(counts);
     let initialized = spec::containers(pod)
         .iter()
         .any(|c| here(&c.name).is_some());
@@ -78,7 +79,7 @@ fn ordinary(
 ) -> Progress {
     match last {
         Some(c) if c.state == State::Running => {
-            resize::decide(container, c, observed, actions);
+            resize::decide(pod, container, c, observed, actions);
             return Progress::Pending;
         }
         Some(c) if c.succeeded() => return Progress::Initialized,
@@ -133,7 +134,7 @@ fn sidecar(
             format!("Init container {name} failed liveness probe"),
         ));
     } else {
-        resize::decide(container, running, observed, actions);
+        resize::decide(pod, container, running, observed, actions);
     }
     true
 }

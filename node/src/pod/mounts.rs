@@ -249,6 +249,7 @@ impl Mounts<'_> {
         })?;
         Ok(cri::Mount {
             container_path: "/etc/hosts".into(),
+            selinux_relabel: true,
             host_path: path.display().to_string(),
             ..Default::default()
         })
@@ -266,6 +267,7 @@ impl Mounts<'_> {
         })?;
         Ok(cri::Mount {
             container_path: termination_message_path(self.container).to_string(),
+            selinux_relabel: true,
             host_path: path.display().to_string(),
             ..Default::default()
         })

@@ -9,6 +9,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::jiff;
 
 use super::backoff::Backoff;
+use super::{Disruption, restart_all};
 use crate::kuberuntime::labels;
 use crate::resources::allocation::Resources;
 
@@ -48,6 +49,8 @@ pub(crate) struct Container {
     pub(crate) reason: String,
     pub(crate) message: String,
     pub(crate) restart_count: u32,
+    /// How often all containers of the pod had been restarted together when this one was created.
+    pub(crate) pod_restarts: u32,
     pub(crate) hash: String,
     pub(crate) log_path: String,
 }
@@ -89,6 +92,7 @@ impl Container {
             reason: status.reason.clone(),
             message: status.message.clone(),
             restart_count: annotation(labels::RESTART_COUNT).parse().unwrap_or(0),
+            pod_restarts: annotation(restart_all::ANNOTATION).parse().unwrap_or(0),
             hash: annotation(labels::CONTAINER_HASH),
             log_path: status.log_path.clone(),
         }
@@ -130,7 +134,7 @@ pub(crate) struct Waiting {
 /// How far a change of the pod's resources has come (KEP-1287).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Resize {
-    /// The resources last sent to the runtime, by container.
+    /// The resources last sent to the runtime.
     pub(crate) actuated: Resources,
     /// Why the spec's resources are not the pod's: `Deferred` or `Infeasible`.
     pub(crate) pending: Option<Waiting>,
@@ -156,22 +160,33 @@ pub(crate) struct Observed {
     pub(crate) resize: Resize,
     /// Ids of containers that were ended for a change in their spec: others follow them, whatever the pod's policy.
     pub(crate) replaced: BTreeSet<String>,
+    /// How often all containers were restarted together, a restart that is under way included.
+    pub(crate) pod_restarts: u32,
     /// Ids of sandboxes that this worker has stopped. One that died by itself still has its address.
     pub(crate) stopped: BTreeSet<String>,
     /// Whether its runtime makes read-only what is mounted below a read-only volume.
     pub(crate) recursive_read_only: bool,
+    /// A driver has yet to unprepare its claims: it has no final phase before.
+    pub(crate) holds_devices: bool,
     /// The pod is terminating for good (deadline, deletion); nothing is started any more.
     pub(crate) terminating: bool,
     /// The pod has ended: nothing of it runs any more.
     pub(crate) finished: bool,
     /// Reason and message of a pod that the agent itself failed, as `DeadlineExceeded`.
     pub(crate) failure: Option<Waiting>,
+    /// The condition `DisruptionTarget` that comes with that failure.
+    pub(crate) disruption: Option<Disruption>,
 }
 
 impl Observed {
     /// Whether the container ended only to be replaced.
     pub(crate) fn is_replaced(&self, container: &Container) -> bool {
-        self.replaced.contains(&container.id)
+        self.replaced.contains(&container.id) || self.is_before_restart(container)
+    }
+
+    /// Whether all containers were restarted since this one was created.
+    pub(crate) fn is_before_restart(&self, container: &Container) -> bool {
+        container.pod_restarts < self.pod_restarts
     }
 
     /// The newest container of that name.

@@ -53,7 +53,8 @@ impl StateCounts {
                 (Some(code), _) | (None, Some(code)) if !is_running(status) && code != 0 => {
                     // A failed one that will be tried again still holds the pod in Pending.
                     self.pending_init += 1;
-                    self.failed_init |= !spec::restarts_after(pod, container, code);
+                    self.failed_init |=
+                        now.is_some() && !spec::restarts_after(pod, container, code);
                 }
                 _ => self.pending_init += 1,
             }

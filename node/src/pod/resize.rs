@@ -5,7 +5,14 @@
 
 mod act;
 
-use k8s_openapi::api::core::v1::{Container as Spec, Pod, PodCondition, ResourceRequirements};
+use std::collections::BTreeMap;
+
+use component_helpers::resource::{Field, Options, pod_total};
+use corev1_helpers::TypedPod;
+use k8s_openapi::api::core::v1::{
+    Container as Spec, Pod, PodCondition, PodStatus, ResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Serialize;
 
 use super::actions::{Action, KillReason};
@@ -13,19 +20,73 @@ use super::decide::kill;
 use super::observed::{Container, Observed, Resize};
 use super::spec;
 use crate::error::aggregate;
-use crate::resources::{Amounts, amounts};
+use crate::resources::allocation::{POD_LEVEL, inherited_key, pod_level, replaced};
+use crate::resources::{Amounts, amounts, pod_resources};
 
 /// Condition: the spec's resources are not the pod's yet.
 pub(super) const PENDING: &str = "PodResizePending";
 /// Condition: the pod's new resources are not set for all of its containers yet.
 pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
 
+/// A container's amounts: where it has no limit, it has that of its pod.
+fn effective(own: Option<&ResourceRequirements>, pod: Option<&ResourceRequirements>) -> Amounts {
+    let [mut own, pod] = [own, pod].map(|r| r.map(amounts).unwrap_or_default());
+    if own.limits.cpu == 0 {
+        own.limits.cpu = pod.limits.cpu;
+    }
+    if own.limits.memory == 0 {
+        own.limits.memory = pod.limits.memory;
+    }
+    own
+}
+
 /// What the container shall have and what it has, if they differ.
-fn difference(container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
-    let desired = amounts(&container.resources.clone().unwrap_or_default());
+fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
+    let desired = effective(container.resources.as_ref(), Some(&pod_level(pod)));
+    let actuated = &observed.resize.actuated;
+    let inherited = actuated.get(&inherited_key(&container.name));
     // Nothing is known of a container that nobody has changed.
-    let has = amounts(observed.resize.actuated.get(&container.name)?);
+    let own = actuated.get(&container.name)?;
+    let has = effective(Some(own), inherited.or(actuated.get(POD_LEVEL)));
     (desired != has).then_some((desired, has))
+}
+
+/// Whether the pod-level resources (KEP-5419) are not those that its cgroup was last given.
+fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
+    let has = observed.resize.actuated.get(POD_LEVEL);
+    has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
+}
+
+/// Adds what brings the pod's cgroup to its pod-level resources: after the running containers, before any that starts.
+pub(super) fn decide_pod(pod: &Pod, observed: &Observed, actions: &mut Vec<Action>) {
+    if is_pod_outdated(pod, observed) && outdated(pod, observed).is_empty() {
+        actions.push(Action::Resize);
+    }
+}
+
+/// Sets what is allocated to the pod as a whole, and what it runs with.
+pub(super) fn report(pod: &Pod, observed: &Observed, status: &mut PodStatus) {
+    let total = |pod: &Pod, field| {
+        let total = pod_total(&TypedPod::new(pod), field, Options::default()).into_iter();
+        let named = total.map(|(name, amount)| (name, Quantity(amount.to_string())));
+        named.collect::<BTreeMap<_, _>>()
+    };
+    let some = |list: BTreeMap<_, _>| (!list.is_empty()).then_some(list);
+    let actuated = replaced(pod, &observed.resize.actuated);
+    let (cgroup, mut limits) = (pod_resources(&actuated), total(&actuated, Field::Limits));
+    // One container without a limit leaves the pod without.
+    limits.retain(|name, _| match name.as_str() {
+        "cpu" => cgroup.cpu_limit > 0,
+        "memory" => cgroup.memory_limit > 0,
+        _ => true,
+    });
+    status.allocated_resources = some(total(pod, Field::Requests));
+    let resources = ResourceRequirements {
+        requests: some(total(&actuated, Field::Requests)),
+        limits: some(limits),
+        claims: None,
+    };
+    status.resources = Some(resources).filter(|r| *r != ResourceRequirements::default());
 }
 
 /// Whether the container's policy asks for a new process when these resources change.
@@ -43,12 +104,13 @@ fn needs_restart(container: &Spec, (desired, has): (Amounts, Amounts)) -> bool {
 
 /// Adds what brings a running container's resources to what its pod was promised.
 pub(super) fn decide(
+    pod: &Pod,
     container: &Spec,
     running: &Container,
     observed: &Observed,
     actions: &mut Vec<Action>,
 ) {
-    let Some(difference) = difference(container, observed) else {
+    let Some(difference) = difference(pod, container, observed) else {
         return;
     };
     if needs_restart(container, difference) {
@@ -76,7 +138,7 @@ impl Outdated<'_> {
 /// All such containers, those that get less before those that get more.
 fn outdated<'a>(pod: &'a Pod, observed: &'a Observed) -> Vec<Outdated<'a>> {
     let one = |container: &'a Spec| {
-        let (desired, has) = difference(container, observed)?;
+        let (desired, has) = difference(pod, container, observed)?;
         let running = observed.running().find(|r| r.name == container.name)?;
         Some(Outdated {
             container,

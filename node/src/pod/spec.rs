@@ -10,9 +10,14 @@ use sha2::{Digest, Sha256};
 use super::ephemeral;
 
 /// The least priority of pods that the cluster itself needs.
-const SYSTEM_PRIORITY: i32 = 2_000_000_000;
+pub(crate) const SYSTEM_PRIORITY: i32 = 2_000_000_000;
 /// Before there was a field: this and the container's name.
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// Where a pod comes from: `file` for a static pod.
+pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
+/// On a mirror pod: the uid of its static pod.
+pub(crate) const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// A pod's name as messages show it: `name_namespace(uid)`.
 pub(crate) fn format_pod(pod: &Pod) -> String {
@@ -29,6 +34,28 @@ pub(crate) fn namespace(pod: &Pod) -> &str {
 
 pub(crate) fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+/// What stays when a static pod is replaced, and what it shares with its mirror pod.
+pub(crate) fn full_name(pod: &Pod) -> String {
+    format!("{}/{}", namespace(pod), name(pod))
+}
+
+pub(crate) fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
+    Some(pod.metadata.annotations.as_ref()?.get(key)?.as_str())
+}
+
+/// Whether the pod comes from a file. Anybody can annotate a pod of the API, but that one has a resourceVersion.
+pub(crate) fn is_static(pod: &Pod) -> bool {
+    pod.metadata.resource_version.is_none() && annotation(pod, CONFIG_SOURCE) == Some("file")
+}
+
+pub(crate) fn is_mirror(pod: &Pod) -> bool {
+    annotation(pod, CONFIG_MIRROR).is_some()
+}
+
+pub(crate) fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
+    annotation(mirror, CONFIG_MIRROR) == Some(uid(pod))
 }
 
 pub(crate) fn containers(pod: &Pod) -> &[core::Container] {
@@ -122,7 +149,7 @@ pub(crate) fn app_armor_profile(
 /// Whether the cluster or its nodes need the pod themselves.
 pub(crate) fn is_critical(pod: &Pod) -> bool {
     let priority = pod.spec.as_ref().and_then(|s| s.priority);
-    priority.is_some_and(|p| p >= SYSTEM_PRIORITY)
+    is_static(pod) || priority.is_some_and(|p| p >= SYSTEM_PRIORITY)
 }
 
 /// Whether the pod's users shall not be the node's.
@@ -130,33 +157,25 @@ pub(crate) fn uses_user_namespace(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|s| s.host_users) == Some(false)
 }
 
-/// Whether the pod's own policy or the container's (KEP-5307) starts it again after `exit_code`.
+/// The action of the container's first restart rule (KEP-5307) that matches `exit_code`.
+pub(crate) fn restart_rule(container: &core::Container, exit_code: i32) -> Option<&str> {
+    let mut rules = container.restart_policy_rules.iter().flatten();
+    rules.find_map(|rule| {
+        let codes = rule.exit_codes.as_ref()?;
+        let listed = codes.values.iter().flatten().any(|v| *v == exit_code);
+        (listed != (codes.operator == "NotIn")).then_some(rule.action.as_str())
+    })
+}
+
+/// Whether a rule, the container's policy or the pod's starts it again after `exit_code`.
 pub(crate) fn restarts_after(pod: &Pod, container: &core::Container, exit_code: i32) -> bool {
-    let by_rule = container
-        .restart_policy_rules
-        .iter()
-        .flatten()
-        .find_map(|rule| {
-            let codes = rule.exit_codes.as_ref()?;
-            let listed = codes.values.iter().flatten().any(|v| *v == exit_code);
-            let hit = if codes.operator == "NotIn" {
-                !listed
-            } else {
-                listed
-            };
-            (hit && rule.action == "Restart").then_some(true)
-        });
-    by_rule.unwrap_or_else(|| {
-        match container
-            .restart_policy
-            .as_deref()
-            .unwrap_or(restart_policy(pod))
-        {
+    let policy = container.restart_policy.as_deref();
+    restart_rule(container, exit_code).is_some()
+        || match policy.unwrap_or(restart_policy(pod)) {
             "Never" => false,
             "OnFailure" => exit_code != 0,
             _ => true,
         }
-    })
 }
 
 /// The grace period that the pod was deleted with or asks for, in seconds.
@@ -175,6 +194,11 @@ pub(crate) fn grace_period_seconds(pod: &Pod) -> i64 {
 /// Whether the pod is over: the API says Succeeded or Failed.
 pub(crate) fn is_terminal_phase(phase: Option<&str>) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Whether the pod's status has a final phase.
+pub(crate) fn has_ended(pod: &Pod) -> bool {
+    is_terminal_phase(pod.status.as_ref().and_then(|s| s.phase.as_deref()))
 }
 
 /// A hash over those fields of a container whose change restarts it: name and image, the only ones that may change in place.

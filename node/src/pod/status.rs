@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
 
 use super::observed::{Container, Observed, State};
-use super::{conditions, ephemeral, mounts, phase, spec};
+use super::{conditions, ephemeral, mounts, phase, resize, restart_all, spec};
 use crate::admission::Rejection;
 use crate::resources;
 
@@ -59,8 +59,9 @@ pub(crate) fn generate(
     let ordinary = statuses(spec::containers(pod), ContainerType::Ordinary);
     let ephemeral = statuses(&ephemeral::containers(pod), ContainerType::Ephemeral);
     // The sandbox counts too: whoever sees the final phase may reuse the pod's address and delete its volumes.
-    let still_running =
-        observed.running().next().is_some() || observed.sandboxes.iter().any(|s| s.ready);
+    let still_running = observed.holds_devices
+        || observed.running().next().is_some()
+        || observed.sandboxes.iter().any(|s| s.ready);
     let ended = observed.finished
         || ((observed.terminating || observed.failure.is_some()) && !still_running);
     let phase = match phase::phase(pod, &init, &ordinary, ended) {
@@ -89,6 +90,7 @@ pub(crate) fn generate(
         ..Default::default()
     };
     addresses(pod, observed, previous, facts, &mut status);
+    resize::report(pod, observed, &mut status);
     // A phase that has come to its end never goes back.
     if ended_before {
         status.phase = previous.phase.clone();
@@ -183,6 +185,14 @@ fn container_status(
     let name = &container.name;
     let latest = observed.latest(name);
     let old = old_status(previous, name, container_type);
+    let ended = observed.finished
+        || observed.failure.is_some()
+        || spec::is_terminal_phase(previous.phase.as_deref());
+    let had_ended = |o: &&ContainerStatus| o.state.as_ref().is_some_and(|s| s.terminated.is_some());
+    if let Some(old) = old.filter(had_ended).filter(|_| ended && latest.is_none()) {
+        // It was collected as garbage.
+        return old.clone();
+    }
     let (state, last_state) = states(pod, container, observed, old, facts);
     let running = latest.filter(|c| c.state == State::Running && state.running.is_some());
     // What the API said of this very container holds until a probe says otherwise: a restart of the agent changes nothing.
@@ -209,7 +219,10 @@ fn container_status(
                 && (container.readiness_probe.is_none()
                     || probed.unwrap_or_else(|| before(c, |o| o.ready)))
         }
-        _ => init && !spec::is_sidecar(container) && latest.is_some_and(Container::succeeded),
+        _ => {
+            let is_done = |c: &Container| c.succeeded() && !observed.is_before_restart(c);
+            init && !spec::is_sidecar(container) && latest.is_some_and(is_done)
+        }
     };
     let spec_image = container.image.clone().unwrap_or_default();
     ContainerStatus {
@@ -275,6 +288,9 @@ fn states(
         .or_else(|| old.and_then(|o| o.last_state.clone()));
     let last = last.unwrap_or_default();
     let waiting = observed.waiting.get(&container.name).filter(|_| !ended);
+    // Ephemeral containers take no part in a restart of all.
+    let is_replaced =
+        |c: &Container| observed.is_replaced(c) && spec::container(pod, &c.name).is_some();
     match latest {
         Some(c) if c.state == State::Running => {
             let running = ContainerStateRunning {
@@ -289,18 +305,20 @@ fn states(
             )
         }
         Some(c) if c.state == State::Exited => match waiting {
-            Some(w)
-                if observed.is_replaced(c) || spec::restarts_after(pod, container, c.exit_code) =>
-            {
+            Some(w) if is_replaced(c) || spec::restarts_after(pod, container, c.exit_code) => {
                 (waiting_state(&w.reason, &w.message), terminated(c, facts))
             }
-            None if observed.is_replaced(c) && !ended => {
-                (waiting_state("ContainerCreating", ""), terminated(c, facts))
+            None if is_replaced(c) && !ended => {
+                let reason = match observed.is_before_restart(c) {
+                    true => restart_all::REASON,
+                    false => "ContainerCreating",
+                };
+                (waiting_state(reason, ""), terminated(c, facts))
             }
             _ => (terminated(c, facts), last),
         },
         Some(c) if c.state == State::Unknown => (lost(Some(c), facts), last),
-        _ if observed.finished && was_running(old) => (lost(None, facts), last),
+        _ if ended && was_running(old) => (lost(None, facts), last),
         _ => match (waiting, spec::init_containers(pod).is_empty()) {
             (Some(w), _) => (waiting_state(&w.reason, &w.message), last),
             (None, true) => (waiting_state("ContainerCreating", ""), last),

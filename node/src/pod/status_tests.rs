@@ -22,6 +22,7 @@ fn container(name: &str, state: State, exit_code: i32) -> Container {
         message: String::new(),
         restart_count: 1,
         hash: String::new(),
+        pod_restarts: 0,
         log_path: String::new(),
     }
 }
@@ -315,4 +316,47 @@ fn ephemeral_containers_are_shown_and_do_not_count() {
             ContainersReady=True - -
         "#]],
     );
+}
+
+fn status_of(spec: Value, observed: &Observed, previous: &PodStatus) -> PodStatus {
+    let pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
+    let facts = NodeFacts {
+        host_ips: Vec::new(),
+        runtime_name: "containerd".into(),
+    };
+    generate(&pod, observed, previous, &facts, Timestamp::UNIX_EPOCH)
+}
+
+#[test]
+fn a_killed_pod_fails_once_it_has_stopped_and_keeps_its_status_without_its_containers() {
+    let spec = || json!({"containers": [{"name": "a"}]});
+    let mut seen = observed(vec![container("a", State::Running, 0)]);
+    let running = status_of(spec(), &seen, &PodStatus::default());
+    let (reason, message) = (conditions::BY_KUBELET.to_owned(), "why".to_owned());
+    seen.disruption = Some(crate::pod::Disruption { reason, message });
+    let (reason, message) = ("Evicted".to_owned(), "why".to_owned());
+    seen.failure = Some(Waiting { reason, message });
+    assert_eq!(status_of(spec(), &seen, &running), running);
+
+    seen.containers = vec![container("a", State::Exited, 0)];
+    seen.sandboxes[0].ready = false;
+    let failed = status_of(spec(), &seen, &running);
+    let patch = crate::pod::status_writer::patch(&running, &failed).expect("a patch");
+    assert_eq!([&patch["phase"], &patch["reason"]], ["Failed", "Evicted"]);
+    assert!(patch["conditions"].to_string().contains("DisruptionTarget"));
+
+    let later = status_of(spec(), &Observed::default(), &failed);
+    assert_eq!(crate::pod::status_writer::patch(&failed, &later), None);
+}
+
+#[test]
+fn a_restart_of_all_containers_is_no_end() {
+    let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [
+        {"name": "a", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
+    let mut seen = observed(vec![container("i", State::Exited, 137)]);
+    seen.pod_restarts = 1;
+    let status = status_of(spec, &seen, &PodStatus::default());
+    assert_eq!(status.phase.as_deref(), Some("Pending"));
+    let mut conditions = status.conditions.iter().flatten();
+    assert!(conditions.any(|c| c.type_ == restart_all::CONDITION && c.status == "True"));
 }

@@ -9,13 +9,12 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Map, Value, json};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
-use super::conditions::KUBELET_CONDITIONS;
+use super::conditions::{BY_KUBELET, DISRUPTION_TARGET, KUBELET_CONDITIONS};
 use super::spec;
-use super::worker::Desired;
 use crate::{api, metrics};
 
 /// First wait after the API did not take a status.
@@ -34,24 +33,21 @@ pub(crate) struct StatusWriter {
 }
 
 impl StatusWriter {
-    /// A writer for the pod that `seen` shows. `updated` signals every change of it, also those that are no news to its worker.
+    /// A writer for `pod`. `object` shows what takes its status in the API: while there is nothing, the status waits.
     pub(crate) fn start(
         client: kube::Client,
-        seen: watch::Receiver<Desired>,
-        updated: Arc<Notify>,
+        pod: &Pod,
+        object: watch::Receiver<Option<Arc<Pod>>>,
     ) -> StatusWriter {
-        let pod = &seen.borrow().pod.clone();
         let (latest, statuses) = watch::channel(None);
-        let api = Api::namespaced(client, spec::namespace(pod));
         let first = pod.status.clone().unwrap_or_default();
         let task = Task {
-            api,
+            api: Api::namespaced(client, spec::namespace(pod)),
             name: spec::name(pod).into(),
-            uid: spec::uid(pod).into(),
-            written: first.clone(),
-            seen,
-            updated,
-            response_version: pod.metadata.resource_version.clone(),
+            uid: None,
+            written: PodStatus::default(),
+            object,
+            response_version: None,
         };
         StatusWriter {
             latest,
@@ -109,12 +105,12 @@ fn terminations<'a>(
 struct Task {
     api: Api<Pod>,
     name: String,
-    uid: String,
+    /// Of the object that is written to. A mirror pod that is created again has another.
+    uid: Option<String>,
     /// What the API has, as far as is known.
     written: PodStatus,
-    seen: watch::Receiver<Desired>,
-    updated: Arc<Notify>,
-    /// The resourceVersion whose status was last taken from `seen`.
+    object: watch::Receiver<Option<Arc<Pod>>>,
+    /// The resourceVersion whose status was last taken from `object`.
     response_version: Option<String>,
 }
 
@@ -124,28 +120,29 @@ impl Task {
         let mut closed = false;
         let mut accepted = None;
         loop {
+            if self.follow_object() {
+                accepted = None;
+            }
             let status = statuses.borrow_and_update().clone();
             let news = status
                 .as_ref()
-                .filter(|_| status != accepted)
+                .filter(|_| status != accepted && self.uid.is_some())
                 .and_then(|s| patch(&self.written, s));
             if let Some(patch) = news {
-                match self.send(patch).await {
-                    Ok(true) => {
-                        retry = FIRST_RETRY;
-                        accepted = status;
+                if let Err(error) = self.send(patch).await {
+                    tracing::debug!(%error,  "failed to write the pod's status");
+                    if self.object.has_changed().is_err() {
+                        // Its worker has ended.
+                        return;
                     }
-                    Ok(false) => return,
-                    Err(error) => {
-                        tracing::debug!(%error,  "failed to write the pod's status");
-                        tokio::select! {
-                            () = tokio::time::sleep(retry) => {}
-                            changed = statuses.changed(), if !closed => closed = changed.is_err(),
-                        }
-                        retry = (retry * 2).min(MAX_RETRY_DELAY);
-                        continue;
+                    tokio::select! {
+                        () = tokio::time::sleep(retry) => {}
+                        changed = statuses.changed(), if !closed => closed = changed.is_err(),
                     }
+                    retry = (retry * 2).min(MAX_RETRY_DELAY);
+                    continue;
                 }
+                (retry, accepted) = (FIRST_RETRY, status);
             }
             // An end without an unseen status means that the last one is written.
             if closed {
@@ -153,49 +150,63 @@ impl Task {
             }
             tokio::select! {
                 changed = statuses.changed() => if changed.is_err() { return },
-                theirs = self.changed_by_others() => (self.written, accepted) = (theirs, None),
+                () = self.changed_by_others() => accepted = None,
             }
         }
     }
 
-    /// The status that the API has, as soon as that is not the one that was written. A pod that others have ended stays ended.
-    async fn changed_by_others(&mut self) -> PodStatus {
-        loop {
+    /// Turns to the object that the API has now; true if that is another one.
+    fn follow_object(&mut self) -> bool {
+        let object = self.object.borrow().clone();
+        let uid = object.as_ref().and_then(|pod| pod.metadata.uid.clone());
+        if uid == self.uid {
+            return false;
+        }
+        self.uid = uid;
+        if let Some(pod) = object {
+            self.written = pod.status.clone().unwrap_or_default();
+            self.response_version = pod.metadata.resource_version.clone();
+        }
+        true
+    }
+
+    /// Returns when the API has another object, or not the status that was written. A pod that others have ended stays ended.
+    async fn changed_by_others(&mut self) {
+        while !self.follow_object() {
             if self.other_status().is_some() {
                 tokio::time::sleep(WATCH_DELAY).await;
             }
-            if let Some((version, status)) = self.other_status() {
-                self.response_version = version;
-                return status;
+            if let Some(theirs) = self.other_status() {
+                (self.response_version, self.written) = theirs;
+                return;
             }
-            self.updated.notified().await;
+            if self.object.changed().await.is_err() {
+                return std::future::pending().await;
+            }
         }
     }
 
     /// With the pod's resourceVersion. Each counts once: a watch that stands still must not cause a write every second.
     fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
-        let pod = self.seen.borrow().pod.clone();
+        let pod = self.object.borrow().clone()?;
         let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
         let is_other = *version != self.response_version && *status != self.written;
-        let has_ended = spec::is_terminal_phase(status.phase.as_deref());
-        (is_other && !has_ended).then(|| (version.clone(), status.clone()))
+        (is_other && !spec::has_ended(&pod)).then(|| (version.clone(), status.clone()))
     }
 
-    /// False if the pod is gone.
-    async fn send(&mut self, status: Value) -> Result<bool, kube::Error> {
+    /// An object that is gone is no error.
+    async fn send(&mut self, status: Value) -> Result<(), kube::Error> {
         let body = json!({"metadata": {"uid": self.uid}, "status": status});
         match self
             .api
             .patch_status(&self.name, &PatchParams::default(), &Patch::Strategic(body))
             .await
         {
-            Ok(pod) => {
-                self.written = pod.status.unwrap_or_default();
-                Ok(true)
-            }
-            Err(error) if api::is_not_found(&error) || api::is_conflict(&error) => Ok(false),
-            Err(error) => Err(error),
+            Ok(pod) => self.written = pod.status.unwrap_or_default(),
+            Err(error) if api::is_not_found(&error) || api::is_conflict(&error) => {}
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 }
 
@@ -249,11 +260,12 @@ fn kind(condition: &Value) -> String {
 }
 
 fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
+    let is_own = |c: &&Value| {
+        KUBELET_CONDITIONS.contains(&kind(c).as_str())
+            || (kind(c) == DISRUPTION_TARGET && c["reason"] == BY_KUBELET)
+    };
     let mut changed = Vec::new();
-    for condition in list(Some(now))
-        .iter()
-        .filter(|c| KUBELET_CONDITIONS.contains(&kind(c).as_str()))
-    {
+    for condition in list(Some(now)).iter().filter(is_own) {
         let old = list(before).iter().find(|c| kind(c) == kind(condition));
         // The scheduler owns the details of its condition.
         let same = match old {

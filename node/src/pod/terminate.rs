@@ -10,6 +10,7 @@ use kube::api::{Api, DeleteParams, Preconditions};
 use super::kill::{Killer, failure};
 use super::observed::Container;
 use super::spec;
+use super::termination::{Records, Termination};
 use super::worker::{Desired, Next, Worker};
 use crate::api;
 use crate::resources::allocation::with;
@@ -73,10 +74,11 @@ impl Worker {
             &self.shared.allocations.allocate(&desired.pod).0.allocated,
         );
         self.observed.terminating = true;
-        let grace = spec::grace_period_seconds(pod);
+        let grace = desired.grace_period_seconds();
         if !self.stop_all(pod, grace, desired.gone).await {
             return self.kill_later();
         }
+        self.wakers.progress.send_modify(|p| p.stopped = true);
         if self.desired.has_changed().unwrap_or(false) {
             // A shorter grace period, or the object's end.
             let now = self.desired.borrow().clone();
@@ -103,6 +105,9 @@ impl Worker {
             }
         }
         self.remove_traces(pod).await;
+        if self.termination.is_some() {
+            Records::new(&self.shared.config.data_dir).remove(spec::uid(pod));
+        }
         Next::Done
     }
 
@@ -111,16 +116,58 @@ impl Worker {
         if self.observed.finished {
             return Next::Wait(None);
         }
-        let grace = spec::grace_period_seconds(pod);
-        if !self.stop_all(pod, grace, false).await {
+        let grace = self.desired.borrow().grace_period_seconds();
+        // The kill does not wait for a busy disk.
+        let record = self.record(pod);
+        let (is_recorded, is_stopped) = tokio::join!(record, self.stop_all(pod, grace, false));
+        self.records.take_if(|_| is_recorded);
+        if !is_stopped {
             return self.kill_later();
+        }
+        self.wakers.progress.send_modify(|p| p.stopped = true);
+        let is_evicted = self.termination.as_ref();
+        if is_evicted.is_some_and(Termination::is_eviction) {
+            self.remove_traces(pod).await;
         }
         if let Err(retry_at) = self.clean_up(pod).await {
             return Next::Wait(Some(retry_at));
         }
+        // A full disk has space again.
+        self.record(pod).await;
         self.observed.finished = true;
         self.report(pod, Timestamp::now());
         Next::Wait(None)
+    }
+
+    /// Stops the pod for a shutdown. Its directory stays, and its restart policy decides what follows.
+    pub(super) async fn suspend(&mut self, pod: &Arc<Pod>) -> Next {
+        if self.wakers.progress.borrow().suspended {
+            return Next::Wait(None);
+        }
+        let grace = self.desired.borrow().grace_period_seconds();
+        if !self.stop_all(pod, grace, false).await {
+            return self.kill_later();
+        }
+        self.mounted = None;
+        if let Err(error) = self.shared.volumes.unmount(spec::uid(pod)).await {
+            tracing::warn!(%error, "failed to unmount the pod's volumes");
+        }
+        let suspended = self.desired.borrow().suspension.is_some();
+        let progress = &self.wakers.progress;
+        progress.send_modify(|p| p.suspended = suspended);
+        Next::Again
+    }
+
+    /// Records why the node ends the pod, if that is still to do; true if this did it.
+    fn record(&self, pod: &Pod) -> impl Future<Output = bool> + Send + use<> {
+        let due = self.records.clone().zip(self.termination.clone());
+        let uid = spec::uid(pod).to_owned();
+        async move {
+            match due {
+                Some((records, termination)) => records.write(&uid, &termination).await,
+                None => false,
+            }
+        }
     }
 
     /// Kills all containers, sidecars after the others, and stops the sandboxes; false if something still runs.
@@ -130,9 +177,7 @@ impl Worker {
         if last.is_some_and(|r| r.at > Timestamp::now()) || !self.refresh_observed().await {
             return false;
         }
-        if !gone {
-            self.report(pod, Timestamp::now());
-        }
+        self.report_unless_deleted(pod, gone);
         self.probes.stop_liveness_and_startup();
         let mut errors = self.kill_all(pod, grace, gone).await;
         self.probes.stop();
@@ -165,6 +210,13 @@ impl Worker {
             self.report(pod, Timestamp::now());
         }
         is_stopped
+    }
+
+    /// The mirror of a static pod stays until the pod has ended.
+    fn report_unless_deleted(&mut self, pod: &Pod, gone: bool) {
+        if !gone || spec::is_static(pod) {
+            self.report(pod, Timestamp::now());
+        }
     }
 
     /// Says what did not stop, and waits longer each time.
@@ -205,9 +257,7 @@ impl Worker {
         let running: Vec<Container> = self.observed.running().cloned().collect();
         let (mut desired, runtime_changed) = (self.desired.clone(), self.wakers.runtime.clone());
         let sooner = async {
-            let sooner = |d: &Desired| {
-                (d.gone && !gone) || (d.ending() && spec::grace_period_seconds(&d.pod) < grace)
-            };
+            let sooner = |d: &Desired| (d.gone && !gone) || d.grace_period_seconds() < grace;
             let _ = desired.wait_for(sooner).await;
         };
         {
@@ -219,18 +269,18 @@ impl Worker {
                     () = &mut sooner => break,
                     errors = &mut killing => return errors,
                     () = runtime_changed.notified() => {
-                        if self.refresh_observed().await && !gone {
-                            self.report(pod, Timestamp::now());
+                        if self.refresh_observed().await {
+                            self.report_unless_deleted(pod, gone);
                         }
                     }
                 }
             }
         }
         let now = self.desired.borrow().clone();
-        let grace = if now.gone {
+        let grace = if now.gone && !gone {
             0
         } else {
-            spec::grace_period_seconds(&now.pod)
+            now.grace_period_seconds()
         };
         let left: Vec<Container> = self.observed.running().cloned().collect();
         killer.all(&left, grace).await
@@ -241,6 +291,9 @@ impl Worker {
         if let Some((at, _)) = self.clean_up_retry.filter(|(at, _)| *at > Timestamp::now()) {
             return Err(at);
         }
+        if !self.release_devices(pod).await {
+            return Err(self.clean_up_later());
+        }
         let uid = spec::uid(pod);
         self.shared.host_ports.remove(uid);
         self.shared.tunnel_targets.remove(uid);
@@ -248,7 +301,7 @@ impl Worker {
         self.shared.allocations.remove(uid);
         self.shared.sources.unregister(uid);
         self.mounted = None;
-        self.shared.cgroups.remove_pod(uid);
+        self.shared.cgroups.remove_pod(uid).await;
         self.shared.update_qos_cgroups();
         let images = self.shared.image_volumes.tear_down(uid).await;
         let cleared = match images {
@@ -258,17 +311,23 @@ impl Worker {
         match cleared {
             Ok(()) => {
                 self.shared.user_ids.release(uid);
+                self.wakers.progress.send_modify(|p| p.reclaimed = true);
                 Ok(())
             }
             Err(error) => {
-                let delay = self.clean_up_retry.map_or(RETRY, |(_, last)| last * 2);
-                let delay = delay.min(MAX_CLEANUP_RETRY_DELAY);
-                tracing::warn!(%error, retry_in = ?delay, "failed to clean up the pod's volumes");
-                let at = Timestamp::now() + delay;
-                self.clean_up_retry = Some((at, delay));
-                Err(at)
+                tracing::warn!(%error, "failed to clean up the pod's volumes");
+                Err(self.clean_up_later())
             }
         }
+    }
+
+    /// When to try again; later each time.
+    fn clean_up_later(&mut self) -> Timestamp {
+        let delay = self.clean_up_retry.map_or(RETRY, |(_, last)| last * 2);
+        let delay = delay.min(MAX_CLEANUP_RETRY_DELAY);
+        let at = Timestamp::now() + delay;
+        self.clean_up_retry = Some((at, delay));
+        at
     }
 
     async fn delete_object(&self, pod: &Pod) -> Result<(), kube::Error> {

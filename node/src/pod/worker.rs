@@ -21,7 +21,8 @@ use super::observed::{Observed, Waiting};
 use super::sandbox::Isolation;
 use super::status_writer::StatusWriter;
 use super::terminate::KillRetry;
-use super::{spec, status};
+use super::termination::Records;
+use super::{Termination, checkpoint, restart_all, spec, status};
 use crate::admission::Rejection;
 use crate::images::pull::PullBackoff;
 use crate::metrics;
@@ -37,30 +38,74 @@ const FIRST_RETRY: SignedDuration = SignedDuration::from_millis(500);
 /// The longest such wait.
 const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-/// What the API wants of the pod.
+/// What is wanted of the pod.
 #[derive(Debug, Clone)]
 pub(crate) struct Desired {
     pub(crate) pod: Arc<Pod>,
-    /// The object is gone: whatever still runs must end, and nobody wants to hear of it.
+    /// The object or the manifest is gone: whatever still runs must end.
     pub(crate) gone: bool,
+    /// False while it is known only from its checkpoint: it may have been deleted, so nothing of it is started.
+    pub(crate) confirmed: bool,
+    /// The node ends it, and its object stays.
+    pub(crate) termination: Option<Termination>,
+    /// It is stopped for a shutdown, with at most this grace period, and not ended.
+    pub(crate) suspension: Option<Duration>,
 }
 
 impl Desired {
-    /// Whether the pod shall end.
-    pub(super) fn ending(&self) -> bool {
+    /// A pod that shall run.
+    pub(crate) fn new(pod: Arc<Pod>) -> Desired {
+        Desired {
+            pod,
+            gone: false,
+            confirmed: true,
+            termination: None,
+            suspension: None,
+        }
+    }
+
+    /// Whether the pod shall end and disappear.
+    fn ending(&self) -> bool {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
+    }
+
+    pub(super) fn grace_period_seconds(&self) -> i64 {
+        let own = spec::grace_period_seconds(&self.pod);
+        let limit = self.termination.as_ref().and_then(|t| t.grace_period);
+        let limits = limit.into_iter().chain(self.suspension);
+        let seconds = limits.filter_map(|limit| limit.as_secs().try_into().ok());
+        seconds.fold(own, i64::min)
+    }
+
+    /// Whether nothing of the pod may start.
+    fn stopping(&self) -> bool {
+        self.ending() || self.termination.is_some() || self.suspension.is_some()
     }
 }
 
-/// Reasons to look again, besides the API's.
+/// How far a worker has come.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// Nothing of the pod runs or will run.
+    pub(crate) stopped: bool,
+    /// Its volumes and its cgroup are gone.
+    pub(crate) reclaimed: bool,
+    /// It has stopped for a shutdown, and its volumes are unmounted.
+    pub(crate) suspended: bool,
+    /// The status of a static pod.
+    pub(crate) status: Option<Box<PodStatus>>,
+}
+
+/// What connects a worker with the rest of the agent, besides [`Desired`].
 #[derive(Clone, Default)]
 pub(crate) struct Wakers {
     /// The runtime or a probe has news.
     pub(crate) runtime: Arc<Notify>,
     /// An object that the pod refers to has changed.
     pub(crate) objects: Arc<Notify>,
-    /// The pod has changed in the API, perhaps in its status alone.
-    pub(crate) status: Arc<Notify>,
+    /// The object in the API that takes the status, with every change: the pod itself, or the mirror of a static pod.
+    pub(crate) object: watch::Sender<Option<Arc<Pod>>>,
+    pub(crate) progress: watch::Sender<Progress>,
 }
 
 /// What the worker does after one round.
@@ -80,6 +125,14 @@ pub(crate) struct Worker {
     pub(super) observed: Observed,
     pub(super) status: Option<StatusWriter>,
     pub(super) last_status: PodStatus,
+    /// Whether `last_status` began as the API's, and not as a checkpoint's.
+    is_confirmed: bool,
+    /// Whether the checkpoint has the spec and `last_status`.
+    is_saved: bool,
+    /// Why the node ends the pod.
+    pub(super) termination: Option<Termination>,
+    /// Where that is to be recorded; None once it is, and for a static pod, which starts again with the agent.
+    pub(super) records: Option<Records>,
     pub(super) pulls: PullBackoff,
     pub(super) mounted: Option<Mounted>,
     /// How the pod is kept apart from its node, once that is known.
@@ -105,6 +158,7 @@ impl Worker {
         wakers: Wakers,
     ) -> Worker {
         let pod = desired.borrow().pod.clone();
+        let is_confirmed = desired.borrow().confirmed;
         let last_status = pod.status.clone().unwrap_or_default();
         Worker {
             observer: Observer::new(
@@ -119,11 +173,15 @@ impl Worker {
             ),
             status: Some(StatusWriter::start(
                 shared.client.clone(),
-                desired.clone(),
-                wakers.status.clone(),
+                &pod,
+                wakers.object.subscribe(),
             )),
             observed: Observed::default(),
             last_status,
+            is_confirmed,
+            is_saved: false,
+            termination: None,
+            records: (!spec::is_static(&pod)).then(|| Records::new(&shared.config.data_dir)),
             pulls: PullBackoff::default(),
             mounted: None,
             isolation: None,
@@ -152,7 +210,12 @@ impl Worker {
     /// Works until nothing of the pod is left.
     pub(crate) async fn run(mut self) {
         loop {
+            if self.desired.has_changed().unwrap_or(false) {
+                // Labels and annotations may be in a volume.
+                (self.mounted, self.is_saved) = (None, false);
+            }
             let desired = self.desired.borrow_and_update().clone();
+            self.follow(&desired);
             let begun = Instant::now();
             let (operation, next) = if desired.ending() {
                 ("terminating", self.terminate(&desired).await)
@@ -175,8 +238,7 @@ impl Worker {
                     if changed.is_err() {
                         return;
                     }
-                    // Labels and annotations may be in a volume.
-                    self.mounted = None;
+                    self.desired.mark_changed();
                 }
                 () = self.wakers.runtime.notified() => {}
                 () = self.wakers.objects.notified() => {
@@ -189,6 +251,44 @@ impl Worker {
                 }
                 () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
             }
+        }
+    }
+
+    /// Takes in the API's status when the API is first heard, and the node's decision to end the pod.
+    fn follow(&mut self, desired: &Desired) {
+        if desired.confirmed && !self.is_confirmed {
+            self.is_confirmed = true;
+            if self.termination.is_none() {
+                self.last_status = desired.pod.status.clone().unwrap_or_default();
+            }
+        }
+        if let Some(termination) = &desired.termination {
+            self.fail(termination);
+        }
+    }
+
+    /// Decides that the pod ends as Failed, unless it has another end already.
+    pub(super) fn fail(&mut self, termination: &Termination) {
+        if self.termination.is_some() || spec::is_terminal_phase(self.last_status.phase.as_deref())
+        {
+            return;
+        }
+        self.observed.failure = Some(Waiting {
+            reason: termination.reason.clone(),
+            message: termination.message.clone(),
+        });
+        self.observed.disruption.clone_from(&termination.disruption);
+        self.termination = Some(termination.clone());
+    }
+
+    fn save(&mut self, pod: &Pod) {
+        if !self.is_saved {
+            let directory = self.shared.volumes.pod_dir(spec::uid(pod));
+            let written = checkpoint::write(&directory, pod, &self.last_status);
+            if let Err(error) = &written {
+                tracing::debug!(%error, "failed to checkpoint the pod");
+            }
+            self.is_saved = written.is_ok();
         }
     }
 
@@ -212,17 +312,25 @@ impl Worker {
 
     /// Computes the status and has it written.
     pub(super) fn report(&mut self, pod: &Pod, now: Timestamp) {
-        let status = status::generate(
+        self.observed.holds_devices = self.shared.devices.holds(spec::uid(pod));
+        let mut status = status::generate(
             pod,
             &self.observed,
             &self.last_status,
             &self.shared.facts,
             now,
         );
+        self.shared.devices.add_health(pod, &mut status);
         if spec::is_terminal_phase(status.phase.as_deref()) {
             // Whoever hears of it may send the next pod at once.
             self.shared.allocations.remove(spec::uid(pod));
+            self.wakers.progress.send_modify(|p| p.stopped = true);
         }
+        if spec::is_static(pod) {
+            let status = Some(Box::new(status.clone()));
+            self.wakers.progress.send_modify(|p| p.status = status);
+        }
+        self.is_saved &= status == self.last_status;
         if let Some(writer) = &self.status {
             writer.write(status.clone());
         }
@@ -240,44 +348,34 @@ impl Worker {
         if ended || self.observed.failure.is_some() {
             return self.finish(pod).await;
         }
+        if self.desired.borrow().suspension.is_some() {
+            return self.suspend(pod).await;
+        }
         let is_complete = self.shared.cri.gate().lists_are_complete();
         if !self.refresh_observed().await {
             return Next::Wait(Some(now + RUNTIME_RETRY));
         }
-        let pod = &self.allocate(pod);
-        self.shared.sources.register(pod, &self.wakers.objects);
+        let (requested, pod) = (pod, &self.allocate(pod).await);
         let end = self.end_of(pod, now);
         if let Some((at, reason, message)) = end
             && at <= now
         {
             self.shared.recorder.normal(pod, None, reason, message);
-            self.observed.failure = Some(Waiting {
-                reason: reason.into(),
-                message: message.into(),
-            });
+            self.fail(&Termination::new(reason, message));
             return self.finish(pod).await;
         }
         if !is_complete {
             // A container that is not listed may well run: the status stays as it is.
             return Next::Wait(Some(now + FIRST_RETRY));
         }
-        let sandbox = self.observed.ready_sandbox().cloned();
-        // Another provider's chain of CNI plugins maps them itself.
-        if self.shared.config.backend != node_network::Backend::None {
-            self.shared.host_ports.set(pod, sandbox.as_ref());
+        self.publish_addresses(pod);
+        if !self.is_confirmed {
+            return Next::Wait(end.map(|(at, ..)| at));
         }
-        self.shared.tunnel_targets.set(pod, sandbox.as_ref());
-        if let Some(sandbox) = sandbox.as_ref().filter(|sandbox| !sandbox.host_network) {
-            self.shared.policy_gate.set(pod, &sandbox.id, &sandbox.ips);
-        }
-        let pod_ip = self
-            .shared
-            .fields(pod, sandbox.as_ref())
-            .pod_ips
-            .first()
-            .cloned()
-            .unwrap_or_default();
+        self.shared.sources.register(pod, &self.wakers.objects);
+        let pod_ip = self.pod_ip(pod);
         self.probes.sync(pod, &self.observed.containers, &pod_ip);
+        self.observed.pod_restarts = restart_all::count(pod, &self.observed);
         let actions = decide(pod, &self.observed, now);
         let (steps, wake_at) = self.defer_until_due(pod, actions, now);
         self.forget_waiting();
@@ -285,8 +383,22 @@ impl Worker {
         if steps.contains(&Action::Finish) {
             return self.finish(pod).await;
         }
+        self.save(requested);
         self.act(pod, steps, now, [wake_at, end.map(|(at, ..)| at)])
             .await
+    }
+
+    /// Tells the node's network where the pod is.
+    fn publish_addresses(&self, pod: &Pod) {
+        let sandbox = self.observed.ready_sandbox();
+        // Another provider's chain of CNI plugins maps them itself.
+        if self.shared.config.backend != node_network::Backend::None {
+            self.shared.host_ports.set(pod, sandbox);
+        }
+        self.shared.tunnel_targets.set(pod, sandbox);
+        if let Some(sandbox) = sandbox.filter(|sandbox| !sandbox.host_network) {
+            self.shared.policy_gate.set(pod, &sandbox.id, &sandbox.ips);
+        }
     }
 
     /// When the agent itself ends the pod for good, with reason and message; the earliest of all reasons.
@@ -297,6 +409,7 @@ impl Worker {
         });
         let fence = self.shared.self_fence.as_ref();
         let fence = fence
+            .filter(|_| !spec::is_static(pod))
             .and_then(|contact| contact.end_of(pod, now))
             .map(|at| {
                 let message = "Pod was ended by its node, which could not reach the control plane";
@@ -326,7 +439,7 @@ impl Worker {
             let mut ending = self.desired.clone();
             tokio::select! {
                 biased;
-                _ = ending.wait_for(Desired::ending) => return Next::Again,
+                _ = ending.wait_for(Desired::stopping) => return Next::Again,
                 ok = self.effects(pod, steps) => acted = ok,
             }
         }

@@ -5,6 +5,7 @@
 //!
 //! Upstream: `pkg/kubelet/allocation`.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::cpu_manager::CpuManager;
 use crate::pod::observed::Waiting;
 use crate::pod::spec;
 use crate::resources::{self, Amount, QosClass, pod_requests};
@@ -22,8 +24,16 @@ use crate::resources::{self, Amount, QosClass, pod_requests};
 /// Beside a pod's volumes, gone with them.
 const FILE_NAME: &str = "resources.json";
 
-/// Resources by container.
+/// The key of pod-level resources (KEP-2837) among those of containers.
+pub(crate) const POD_LEVEL: &str = "/pod";
+
+/// Resources by container, and under [`POD_LEVEL`] the pod's own.
 pub(crate) type Resources = BTreeMap<String, ResourceRequirements>;
+
+/// During a resize: the key of the pod-level resources that a container has taken its limits from, where [`POD_LEVEL`] has others.
+pub(crate) fn inherited_key(container: &str) -> String {
+    format!("{container}{POD_LEVEL}")
+}
 
 /// One pod's resources.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -58,15 +68,17 @@ struct State {
 pub(crate) struct Allocations {
     pods_dir: PathBuf,
     capacity: Amount,
+    pub(crate) cpu_manager: CpuManager,
     state: Mutex<State>,
 }
 
 impl Allocations {
     /// Promises kept below `pods_dir`, of a node that has `capacity` to give.
-    pub(crate) fn new(pods_dir: PathBuf, capacity: Amount) -> Allocations {
+    pub(crate) fn new(pods_dir: PathBuf, capacity: Amount, cpu_manager: CpuManager) -> Allocations {
         Allocations {
             pods_dir,
             capacity,
+            cpu_manager,
             state: Mutex::default(),
         }
     }
@@ -75,7 +87,7 @@ impl Allocations {
     pub(crate) fn add(&self, pod: &Arc<Pod>, worker: &Arc<Notify>) {
         let uid = spec::uid(pod);
         let directory = self.pods_dir.join(uid);
-        let allocation = read(&directory).unwrap_or_else(|| {
+        let mut allocation = read(&directory).unwrap_or_else(|| {
             let new = Allocation {
                 allocated: defined(pod),
                 actuated: defined(pod),
@@ -86,6 +98,12 @@ impl Allocations {
             }
             new
         });
+        // Before 0.3 the checkpoint had no pod-level resources.
+        for resources in [&mut allocation.allocated, &mut allocation.actuated] {
+            let own = resources.entry(POD_LEVEL.into());
+            own.or_insert_with(|| pod_level(pod));
+        }
+        self.cpu_manager.add(&with(pod, &allocation.allocated));
         let entry = Entry {
             pod: pod.clone(),
             allocation,
@@ -100,11 +118,15 @@ impl Allocations {
     pub(crate) fn complete(&self) {
         let mut state = self.state.lock();
         state.complete = true;
+        self.cpu_manager.retain(|uid| state.pods.contains_key(uid));
         self.retry(&mut state);
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.state.lock().complete
+    /// The pod with what it was promised.
+    pub(crate) fn allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+        let state = self.state.lock();
+        let entry = state.pods.get(spec::uid(pod));
+        entry.map_or_else(|| pod.clone(), |e| with(pod, &e.allocation.allocated))
     }
 
     /// Gives the pod what it asks for now, if that fits; returns what it has, and why that is not all.
@@ -146,13 +168,12 @@ impl Allocations {
         }
     }
 
-    /// Millicores: what the node has to give, and what its Burstable pods ask for together.
-    pub(crate) fn cpu_millis(&self) -> (i64, i64) {
+    /// What the Burstable pods ask for together.
+    pub(crate) fn burstable_cpu_millis(&self) -> i64 {
         let state = self.state.lock();
         let burstable = |e: &&Entry| resources::qos_class(&e.pod) == QosClass::Burstable;
         let burstable_requests = state.pods.values().filter(burstable).map(requests);
-        let sum = burstable_requests.fold(0i64, |sum, one| sum.saturating_add(one.cpu));
-        (self.capacity.cpu, sum)
+        burstable_requests.fold(0i64, |sum, one| sum.saturating_add(one.cpu))
     }
 
     /// All pods that have something, with what they were promised.
@@ -165,6 +186,7 @@ impl Allocations {
     /// The pod has ended: others may have what it had.
     pub(crate) fn remove(&self, uid: &str) {
         let mut state = self.state.lock();
+        self.cpu_manager.remove(uid);
         if state.pods.remove(uid).is_some() {
             self.retry(&mut state);
         }
@@ -213,7 +235,10 @@ impl Allocations {
             entry.pending = None;
             return;
         }
-        let fits = if complete {
+        let allocated = with(&entry.pod, &entry.allocation.allocated);
+        let fits = if let Some(why) = self.cpu_manager.forbids_resize(&allocated, &entry.pod) {
+            Err(waiting("Infeasible", why))
+        } else if complete {
             fits(
                 self.capacity,
                 used,
@@ -300,7 +325,14 @@ fn defined(pod: &Pod) -> Resources {
     let one = |c: &k8s_openapi::api::core::v1::Container| {
         (c.name.clone(), c.resources.clone().unwrap_or_default())
     };
-    spec::all_containers(pod).map(one).collect()
+    let own = (POD_LEVEL.to_string(), pod_level(pod));
+    spec::all_containers(pod).map(one).chain([own]).collect()
+}
+
+/// The pod-level resources of the spec; empty if there are none.
+pub(crate) fn pod_level(pod: &Pod) -> ResourceRequirements {
+    let own = pod.spec.as_ref().and_then(|s| s.resources.clone());
+    own.unwrap_or_default()
 }
 
 fn same(a: &Resources, b: &Resources) -> bool {
@@ -313,11 +345,22 @@ fn same(a: &Resources, b: &Resources) -> bool {
 
 /// The pod as if its spec asked for these resources.
 pub(crate) fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
-    if same(&defined(pod), resources) {
-        return pod.clone();
+    match replaced(pod, resources) {
+        Cow::Borrowed(_) => pod.clone(),
+        Cow::Owned(pod) => Arc::new(pod),
     }
-    let mut pod = pod.as_ref().clone();
+}
+
+/// As [`with`], for a pod that is not shared.
+pub(crate) fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
+    if same(&defined(pod), resources) {
+        return Cow::Borrowed(pod);
+    }
+    let mut pod = pod.clone();
     if let Some(spec) = &mut pod.spec {
+        if let Some(own) = resources.get(POD_LEVEL) {
+            spec.resources = Some(own.clone()).filter(|r| *r != ResourceRequirements::default());
+        }
         let init = spec.init_containers.iter_mut().flatten();
         for container in init.chain(&mut spec.containers) {
             if let Some(own) = resources.get(&container.name) {
@@ -325,7 +368,7 @@ pub(crate) fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
             }
         }
     }
-    Arc::new(pod)
+    Cow::Owned(pod)
 }
 
 fn read(directory: &Path) -> Option<Allocation> {

@@ -25,7 +25,7 @@ impl Node {
     fn new() -> Node {
         let directory = tempfile::tempdir().expect("a directory");
         Node {
-            allocations: Allocations::new(directory.path().into(), CAPACITY),
+            allocations: Allocations::new(directory.path().into(), CAPACITY, CpuManager::default()),
             worker: Arc::default(),
             directory,
         }
@@ -94,7 +94,11 @@ fn a_restart_forgets_nothing() {
     node.add(&pod("a", "300m", 0, 1));
     node.allocations.complete();
     assert_eq!(node.ask(&pod("a", "400m", 0, 2)), "400m");
-    let again = Allocations::new(node.directory.path().into(), CAPACITY);
+    let again = Allocations::new(
+        node.directory.path().into(),
+        CAPACITY,
+        CpuManager::default(),
+    );
     let newer = pod("a", "500m", 0, 3);
     again.add(&newer, &node.worker);
     let state = again.state.lock().pods["a"].allocation.clone();

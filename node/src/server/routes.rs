@@ -15,7 +15,8 @@ use futures::FutureExt;
 
 use super::auth::{self, Access};
 use super::{
-    Context, configz, error_response, exec, logs, metrics, pods, run, stats, tunnel, volumes,
+    Context, configz, error_response, exec, logs, metrics, node_logs, pods, run, stats, tunnel,
+    volumes,
 };
 
 /// A path and its handler.
@@ -43,6 +44,9 @@ async fn healthz(State(context): State<Context>, uri: Uri) -> (StatusCode, Strin
 fn guarded_only() -> Vec<Route<Context>> {
     vec![
         ("/configz", get(configz::handle)),
+        ("/logs", get(node_logs::handle)),
+        ("/logs/", get(node_logs::handle)),
+        ("/logs/{*path}", get(node_logs::handle)),
         ("/runningpods", get(pods::running)),
         ("/runningpods/", get(pods::running)),
         (

@@ -9,10 +9,12 @@ use k8s_openapi::jiff;
 
 use super::super::spec;
 use super::super::worker::Worker;
-use super::{IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, outdated};
+use super::{
+    IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, is_pod_outdated, outdated,
+};
 use crate::kuberuntime::container_resources::linux_resources;
 use crate::kuberuntime::labels;
-use crate::resources::allocation::with;
+use crate::resources::allocation::{POD_LEVEL, inherited_key, pod_level, with};
 use crate::resources::pod_resources;
 
 /// Wait before resources that could not be set are tried again.
@@ -20,7 +22,7 @@ const RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 impl Worker {
     /// Asks for what the spec wants now. Returns the pod as it may run: with the resources allocated to it.
-    pub(in crate::pod) fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
+    pub(in crate::pod) async fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
         let (allocation, pending) = self.shared.allocations.allocate(pod);
         let generation = pod.metadata.generation.unwrap_or(0);
         if let Some(why) = &pending {
@@ -55,7 +57,7 @@ impl Worker {
         self.observed.resize.pending = pending;
         self.observed.resize.actuated = allocation.actuated;
         self.observed.resize.in_progress = allocation.resizing;
-        self.complete_resize(&pod);
+        self.complete_resize(&pod).await;
         pod
     }
 
@@ -65,17 +67,24 @@ impl Worker {
     }
 
     /// Ends a resize that every running container has got.
-    fn complete_resize(&mut self, pod: &Pod) {
+    async fn complete_resize(&mut self, pod: &Pod) {
         let Some(generation) = self.observed.resize.in_progress else {
             return;
         };
-        if !outdated(pod, &self.observed).is_empty() {
+        if !outdated(pod, &self.observed).is_empty() || is_pod_outdated(pod, &self.observed) {
             return;
         }
-        self.shared.cgroups.limit_pod(pod, pod_resources(pod));
+        self.shared.cgroups.limit_pod(pod, pod_resources(pod)).await;
         self.shared.update_qos_cgroups();
         let uid = spec::uid(pod);
-        self.shared.allocations.update(uid, |a| a.resizing = None);
+        let actuated = &mut self.observed.resize.actuated;
+        self.shared.allocations.update(uid, |a| {
+            // Unless the next resize was allocated meanwhile.
+            if a.resizing == Some(generation) {
+                (a.actuated, a.resizing) = (a.allocated.clone(), None);
+                actuated.clone_from(&a.actuated);
+            }
+        });
         self.observed.resize.in_progress = None;
         self.observed.resize.error = None;
         let message = event("Pod resize completed", pod, generation, None);
@@ -91,6 +100,11 @@ impl Worker {
         let own = container.resources.clone().unwrap_or_default();
         let name = container.name.clone();
         self.shared.allocations.update(spec::uid(pod), |a| {
+            let (key, inherited) = (inherited_key(&name), pod_level(pod));
+            match a.actuated.get(POD_LEVEL) == Some(&inherited) {
+                true => a.actuated.remove(&key),
+                false => a.actuated.insert(key, inherited),
+            };
             a.actuated.insert(name, own);
         });
     }
@@ -118,6 +132,7 @@ impl Worker {
         let before = pod_resources(&with(pod, &self.observed.resize.actuated));
         let after = pod_resources(pod);
         let mut changes = outdated(pod, &self.observed);
+        let containers_are_done = changes.is_empty();
         changes.retain(|o| !o.needs_restart());
         let uid = spec::uid(pod);
         let selector = [(labels::POD_UID, uid)];
@@ -151,12 +166,17 @@ impl Worker {
         check_memory(&of_pod, &of_containers)?;
         // Narrowed when all containers have followed.
         let cgroups = &self.shared.cgroups;
-        cgroups.limit_pod(pod, before.widest(after));
+        cgroups.limit_pod(pod, before.widest(after)).await;
         for change in changes {
             let resources = linux_resources(pod, change.container, &self.shared.kernel);
             let updated = self.shared.cri.update_container(change.id, resources);
             updated.await.map_err(ResizeError::Runtime)?;
             self.actuated(pod, change.container);
+        }
+        if containers_are_done {
+            self.shared.allocations.update(uid, |a| {
+                a.actuated.insert(POD_LEVEL.into(), pod_level(pod));
+            });
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ fn observed(actuated: Value) -> Observed {
         message: String::new(),
         restart_count: 0,
         hash: String::new(),
+        pod_restarts: 0,
         log_path: String::new(),
     };
     let mut observed = Observed {
@@ -46,6 +47,7 @@ fn a_policy_decides_how() {
         let observed = observed(json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
         let mut actions = Vec::new();
         decide(
+            &pod,
             &spec::containers(&pod)[0],
             &observed.containers[0],
             &observed,
@@ -133,4 +135,27 @@ fn what_is_said() {
         event("Pod resize started", &pod, 2, None),
         r#"Pod resize started: {"containers":[{"name":"a","resources":{"limits":{"cpu":"1"}}}],"generation":2}"#
     );
+}
+
+#[test]
+fn pod_level_limits_reach_the_containers_that_have_none_and_then_the_pod() {
+    let check = |own: Value, inherited: Option<&str>, expect: [usize; 2]| {
+        let limit = |memory: &str| serde_json::from_value(json!({"limits": {"memory": memory}}));
+        let mut pod = pod(own.clone(), Value::Null);
+        pod.spec.as_mut().expect("a spec").resources = limit("2Gi").ok();
+        let mut observed = observed(own);
+        let actuated = &mut observed.resize.actuated;
+        actuated.insert(POD_LEVEL.into(), limit("1Gi").expect("resources"));
+        actuated.extend(inherited.map(|m| (inherited_key("a"), limit(m).expect("resources"))));
+        let mut of_pod = Vec::new();
+        decide_pod(&pod, &observed, &mut of_pod);
+        assert_eq!([outdated(&pod, &observed).len(), of_pod.len()], expect);
+        let mut status = PodStatus::default();
+        report(&pod, &observed, &mut status);
+        let limits = status.resources.and_then(|r| r.limits).expect("limits");
+        assert_eq!(limits["memory"].0, "1Gi");
+    };
+    check(json!({}), None, [1, 0]);
+    check(json!({}), Some("2Gi"), [0, 1]);
+    check(json!({"limits": {"memory": "64Mi"}}), None, [0, 1]);
 }

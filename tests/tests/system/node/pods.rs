@@ -1,0 +1,60 @@
+//! A pod whose containers restart together and whose pod-level resources change; the node's `/logs`. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tests::{Cluster, Kubectl, contains, eventually};
+
+/// What a busy machine may take for one step.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn shows(kubectl: &Kubectl, fields: &str, expected: &str) -> Result<()> {
+    eventually(fields, TIMEOUT, || {
+        let shown = kubectl.run(&format!("get pod p -o jsonpath={fields}"))?;
+        ensure!(shown == expected, "{shown:?} is not {expected:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn all_containers_restart_and_a_whole_pod_is_resized() -> Result<()> {
+    let cluster = Cluster::with_node()?;
+    let kubectl = cluster.kubectl()?;
+    let container = |name: &str, script: &str| {
+        json!({"name": name, "image": "xebec-example:1", "command": ["sh", "-c", script],
+            "volumeMounts": [{"name": "work", "mountPath": "/work"}]})
+    };
+    let mut source = container(
+        "source",
+        "[ -e /work/once ] && exec sleep 3600; touch /work/once; exit 42",
+    );
+    source["restartPolicy"] = json!("Never");
+    source["restartPolicyRules"] = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let resources = |memory| json!({"requests": {"memory": memory}, "limits": {"memory": memory}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
+        "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "resources": resources("64Mi"),
+        "volumes": [{"name": "work", "emptyDir": {}}],
+        "initContainers": [container("init", "echo initialized")],
+        "containers": [source, container("other", "exec sleep 3600")]}});
+    eventually("the pod is created", TIMEOUT, || {
+        kubectl.run_with("apply -f -", &pod.to_string())
+    })?;
+    let restarts = "{..restartCount},{.status.containerStatuses[*].ready}";
+    shows(&kubectl, restarts, "1 1 1,true true")?;
+
+    let patch = json!({"spec": {"resources": resources("96Mi")}});
+    kubectl.run(&format!("patch pod p --subresource=resize -p {patch}"))?;
+    let sizes = "{.status.allocatedResources.memory},{.status.resources.limits.memory}";
+    shows(&kubectl, sizes, "96Mi,96Mi")?;
+    let files = "/sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes";
+    let limit = kubectl.try_run(&format!("exec p -c other -- cat {files}"), "")?;
+    contains(&limit.stdout, &(96 << 20).to_string())?;
+    shows(&kubectl, restarts, "1 1 1,true true")?;
+
+    let uid = kubectl.run("get pod p -o jsonpath={.metadata.uid}")?;
+    let logs = "get --raw /api/v1/nodes/node-1/proxy/logs";
+    contains(&kubectl.run(&format!("{logs}/"))?, "pods/")?;
+    let log = kubectl.run(&format!("{logs}/pods/default_p_{uid}/init/1.log"))?;
+    contains(&log, "initialized")
+}
