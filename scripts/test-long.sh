@@ -3,11 +3,19 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(install upgrade load cargo-install vm chaos)
+all=(install containerd upgrade load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 run_part() {
     case $1 in
+    containerd)
+        local version programs status=0
+        scripts/setup-tests.sh || return
+        for version in 1.7 2; do
+            programs=$(scripts/setup-containerd.sh $version) && PATH=$programs:$PATH scripts/test.sh --profile containerd || status=1
+        done
+        return $status
+        ;;
     install | upgrade | load) scripts/test.sh --profile "$1" ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;

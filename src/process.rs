@@ -2,10 +2,16 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// How long systemd may take to say whether the system is stopping.
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30);
+/// What the service gets for its own stop after that of its pods, as its unit's `TimeoutStopSec`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// SIGTERM and SIGINT: the first asks for a clean stop, a second one stops at once.
 pub struct StopSignals {
@@ -43,6 +49,13 @@ pub fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, raised);
 }
 
+/// Has the kernel kill every container before this process, which holds the store and the agent, and before containerd, which
+/// inherits the score. The systemd units set the same.
+pub fn lower_oom_score() {
+    // It needs CAP_SYS_RESOURCE. Without that, containers get no score below ours either.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
+}
+
 /// Replaces this process with a new start of the same command line; it keeps its id. Returns only if that fails.
 pub fn restart() -> Error {
     // The path keeps the process's name. Once a package has replaced the file it leads nowhere, and the version must not
@@ -69,6 +82,30 @@ pub fn notify_ready() {
 /// Notifies systemd that the service is stopping.
 pub fn notify_stopping() {
     notify(&[sd_notify::NotifyState::Stopping]);
+}
+
+/// Stops the node's pods if the service is stopped because the machine shuts down. Any other stop leaves them running.
+pub async fn stop_pods_at_shutdown(shutdown: &node::Shutdown) {
+    let Some(timeout) = shutdown.timeout() else {
+        return;
+    };
+    if system_is_stopping().await {
+        let microseconds = timeout.saturating_add(STOP_TIMEOUT).as_micros();
+        let microseconds = u32::try_from(microseconds).unwrap_or(u32::MAX);
+        notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(microseconds)]);
+        shutdown.stop_pods().await;
+    }
+}
+
+/// As root, systemctl needs no D-Bus daemon.
+async fn system_is_stopping() -> bool {
+    let Some(systemctl) = node::find_program("systemctl") else {
+        return false;
+    };
+    let mut command = tokio::process::Command::new(systemctl);
+    let state = command.arg("is-system-running").kill_on_drop(true).output();
+    let state = tokio::time::timeout(SYSTEMCTL_TIMEOUT, state).await;
+    matches!(state, Ok(Ok(state)) if state.stdout.trim_ascii() == b"stopping")
 }
 
 fn notify(state: &[sd_notify::NotifyState<'_>]) {

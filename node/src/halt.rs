@@ -74,11 +74,17 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
         }
     }
     crate::containerd::remove_state(&agent)?;
-    for folder in [&agent, &data_dir.canonicalize()?] {
+    let outside = volumes::outside_volumes(&agent);
+    for folder in [&agent, &data_dir.canonicalize()?]
+        .into_iter()
+        .chain(&outside)
+    {
         volumes::release(folder).map_err(io::Error::other)?;
     }
     let cgroups = Cgroups::detect(Driver::Cgroupfs);
-    pods(&agent).for_each(|uid| cgroups.remove_pod(&uid));
+    for uid in pods(&agent) {
+        cgroups.remove_pod(&uid).await;
+    }
     let saved =
         DNS_ADDRESSES.map(|file| std::fs::read_to_string(agent.join(file)).ok()?.parse().ok());
     let first = saved[0].unwrap_or(IpAddr::V4(DEFAULT_DNS_ADDRESS));

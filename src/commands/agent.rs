@@ -26,13 +26,19 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     let token = token(&args)?;
     let mut signals = StopSignals::install()?;
     let (shutdown, health) = (CancellationToken::new(), Health::default());
-    node::serve_healthz(args.agent.healthz_port, health.clone(), shutdown.clone()).await?;
+    node::serve_healthz(
+        args.agent.kubelet.healthz_port,
+        health.clone(),
+        shutdown.clone(),
+    )
+    .await?;
     let _socket = health_socket::serve(&args.data_dir, &node_name, None, Some(health.clone()));
     let (_used, enrolled) = tokio::select! {
         enrolled = enroll(&args, node_name.clone(), token, &health) => enrolled?,
         () = signals.received() => return Ok(()),
     };
     let (config, address) = (agent_config(&args, &enrolled, &health), enrolled.node_ip());
+    let node_shutdown = config.shutdown.clone();
     let mut agent = tokio::spawn(node::run(config, Some(enrolled), shutdown.clone()));
     notify_ready();
     let new_address: Option<IpAddr> = tokio::select! {
@@ -47,9 +53,13 @@ pub async fn run(args: AgentArgs) -> Result<()> {
         tracing::info!("stopping; a second signal stops at once");
         notify_stopping();
     }
-    shutdown.cancel();
+    let stop = async {
+        process::stop_pods_at_shutdown(&node_shutdown).await;
+        shutdown.cancel();
+        agent.await
+    };
     tokio::select! {
-        _ = agent => new_address.map_or(Ok(()), |_| Err(process::restart())),
+        _ = stop => new_address.map_or(Ok(()), |_| Err(process::restart())),
         () = signals.received() => match new_address {
             Some(_) => Ok(()),
             None => bail!("stopped at once by a second signal"),

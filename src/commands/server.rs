@@ -128,6 +128,7 @@ async fn serve(
     let Running {
         control_plane,
         agent,
+        node_shutdown,
         heartbeat,
         api_vip,
     } = match begun {
@@ -151,6 +152,7 @@ async fn serve(
         notify_stopping();
     }
     let stop = async {
+        process::stop_pods_at_shutdown(&node_shutdown).await;
         lifetime.shutdown.cancel();
         // Clients go to another master, and another one leads, while this one still lets requests end.
         let _ = tokio::join!(api_vip, heartbeat);
@@ -205,6 +207,7 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
 struct Running {
     control_plane: ControlPlane,
     agent: Option<JoinHandle<()>>,
+    node_shutdown: node::Shutdown,
     /// Takes this master's heartbeat away when it stops.
     heartbeat: JoinHandle<()>,
     /// Releases the masters' address when it stops.
@@ -248,6 +251,7 @@ async fn start(
     let settings = settings::decide(&store, args, name, opened.settings, &versions).await?;
     let settings = follow_settings(&store, server, settings, health, lifetime);
     let living = masters::watch_heartbeats(store.clone(), health);
+    let node_shutdown = node::Shutdown::on_master(living.clone());
     let (snapshots, saving) =
         backups::schedule(&args.snapshots, &store, server, name, health).unzip();
     let extension = masters::Masters {
@@ -277,7 +281,8 @@ async fn start(
         settings::save(&settings.borrow().clone(), server)?;
         masters::keep_bundle(&store, server).await?;
         watch_keys(&store, server, pki.clone(), health, lifetime);
-        own_node::start(args, identified, &settings, &control_plane, stop)
+        let shutdown = node_shutdown.clone();
+        own_node::start(args, identified, &settings, &control_plane, shutdown, stop)
     };
     let agent = match agent.await {
         Ok(agent) => agent,
@@ -296,6 +301,7 @@ async fn start(
     Ok(Running {
         control_plane,
         agent,
+        node_shutdown,
         api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })

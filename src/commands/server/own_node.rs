@@ -17,12 +17,14 @@ pub(super) fn start(
     identified: &Identified,
     settings: &Current,
     control_plane: &ControlPlane,
+    shutdown: node::Shutdown,
     stop: &CancellationToken,
 ) -> Result<Option<JoinHandle<()>>> {
     if args.disable_agent {
         return Ok(None);
     }
-    let config = config(args, identified, settings, control_plane)?;
+    let mut config = config(args, identified, settings, control_plane)?;
+    config.shutdown = shutdown;
     control_plane.join_pod_network();
     let check = identified.health.check(
         "node-agent",

@@ -102,6 +102,13 @@ impl Claims {
         removed.map_err(Into::into)
     }
 
+    /// Waits until every volume that no pod has is unstaged.
+    pub(in crate::volumes) async fn unstaged(&self) {
+        while !self.records.unused().is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// Lets go of what an earlier run of the agent had staged for pods that are gone.
     pub(in crate::volumes) async fn release_unused(self: Arc<Self>, stop: CancellationToken) {
         for name in self.records.unused() {

@@ -1,5 +1,6 @@
 //! The packages on fresh machines, by the commands of the README and the manual: install, join, upgrade, go back, remove. Needs root.
 
+mod cgroups;
 mod fresh;
 mod procedures;
 mod rpm;
