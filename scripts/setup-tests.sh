@@ -98,3 +98,17 @@ if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$included" ] && [ "$(id -u)" 
     echo "$included" >"$folder.part/.installed"
     mv "$folder.part" "$folder"
 fi
+
+# CDI needs containerd 1.7.
+"$(dirname "$0")/setup-containerd.sh" 1.7 >/dev/null
+
+# A second OCI runtime and a registry. Only unpacked: on the PATH crun would be a handler of every test's node, and the registry's
+# package starts a service.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/runtime"
+if [ ! -x "$folder/docker-registry" ]; then
+    echo "==> Unpacking crun and docker-registry"
+    unpacked=$(mktemp -d)
+    mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=crun,docker-registry bookworm "$unpacked"
+    install -D -m 755 -t "$folder" "$unpacked"/usr/lib/*/libyajl.so.2 "$unpacked"/usr/bin/{crun,docker-registry}
+    rm -rf --one-file-system "$unpacked"
+fi

@@ -7,31 +7,44 @@
 mod api;
 mod config;
 mod ctr;
+mod default_socket;
+mod desired;
 mod dir_watch;
+mod drop_ins;
 mod fingerprint;
+mod handlers;
 mod log_file;
 mod process;
 #[cfg(test)]
 mod real_tests;
 mod recovery;
+mod registries;
 mod reserve;
+mod snapshotter;
 mod state_dir;
 mod supervisor;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 
 pub(crate) use api::{Api, Snapshot};
-pub(crate) use config::{
-    PROVIDER_BIN_DIR, PROVIDER_CONF_DIR, SHIM, cni_bin_dir, has_overlayfs, snapshotter,
-};
+pub(crate) use config::{Options, PROVIDER_BIN_DIR, PROVIDER_CONF_DIR, SHIM, cni_bin_dir};
+pub use ctr::client_environment;
 pub(crate) use ctr::ctr;
 pub(crate) use dir_watch::DirWatch;
 use health::{Check, Health};
+use parking_lot::Mutex;
 pub(crate) use recovery::{delete_task, has_leaked_task};
+pub(crate) use snapshotter::has_overlayfs;
 pub(crate) use state_dir::remove_state;
 pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};
+use tokio::sync::watch;
 
 use crate::cri::{Cri, Hold};
+
+/// The names of the handlers that containerd runs with; none before it has responded.
+pub(crate) type Handlers = watch::Receiver<Option<BTreeSet<String>>>;
 
 /// Why containerd could not be started or kept running.
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +77,8 @@ pub(crate) enum ContainerdError {
     Exited(Option<String>),
     #[error("containerd is outdated, and is not restarted while its disk is full")]
     NoRoomToRestart,
+    #[error("--default-runtime: there is no handler {name}; this node has {handlers}")]
+    UnknownDefaultRuntime { name: String, handlers: String },
     /// The text is `ctr`'s own.
     #[error("{0}")]
     Ctr(String),
@@ -88,6 +103,9 @@ impl ContainerdError {
             ContainerdError::NotInstalled { package, .. } => {
                 format!("install the package {package}")
             }
+            ContainerdError::UnknownDefaultRuntime { .. } => {
+                "install that runtime, or name another".into()
+            }
             _ => format!(
                 "the agent starts it again; if this lasts, check that the disk has free space, and read {}",
                 log.display()
@@ -96,9 +114,24 @@ impl ContainerdError {
     }
 }
 
+/// Only root can read the file. A missing one counts as empty.
+fn write_if_changed(path: &Path, text: &str) -> std::io::Result<()> {
+    if std::fs::read(path).unwrap_or_default() != text.as_bytes() {
+        std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+        atomic_file::write_private(path, text)?;
+    }
+    Ok(())
+}
+
 /// The agent's containerd, which [`Containerd::run`] keeps running.
 pub(crate) struct Containerd {
     paths: config::Paths,
+    options: Options,
+    snapshotter: String,
+    search: Mutex<drop_ins::Search>,
+    /// Whether the current process has.
+    has_responded: AtomicBool,
+    handlers: watch::Sender<Option<BTreeSet<String>>>,
     cri: Cri,
     reserve: reserve::Reserve,
     /// Whether it responds.
@@ -107,6 +140,9 @@ pub(crate) struct Containerd {
     load_check: Check,
     /// Whether it can be replaced when it is outdated.
     update_check: Check,
+    /// Whether all drop-in files and options take effect.
+    config_check: Check,
+    registries_check: Check,
 }
 
 impl Containerd {
@@ -118,16 +154,27 @@ impl Containerd {
     }
 
     /// Starts nothing. `agent_dir` is `DATA_DIR/agent`, and exists.
-    pub(crate) fn new(agent_dir: &Path, health: &Health) -> Result<Containerd, ContainerdError> {
+    pub(crate) fn new(
+        agent_dir: &Path,
+        options: Options,
+        health: &Health,
+    ) -> Result<Containerd, ContainerdError> {
         let paths = config::Paths::new(agent_dir)?;
         let cri = Cri::new(&paths.socket.to_string_lossy());
         cri.gate().hold(Hold::Containers);
         Ok(Containerd {
             cri,
+            snapshotter: snapshotter::choose(&paths.root, options.runtime.snapshotter.as_deref()),
+            options,
+            search: Mutex::default(),
+            has_responded: AtomicBool::new(false),
+            handlers: watch::Sender::new(None),
             reserve: reserve::Reserve(paths.root.with_file_name("reserve")),
             paths,
             check: health.check("runtime", "see containerd's log"),
             load_check: health.check("runtime-containers", "free some space on that disk"),
+            config_check: health.check("containerd-config", "correct it; containerd runs without it meanwhile"),
+            registries_check: health.check("registries", "correct the file; it is read again within 10 s"),
             update_check: health.check(
                 "containerd-update",
                 "install containerd's package again, or free some space; the former containerd keeps running",
@@ -137,6 +184,14 @@ impl Containerd {
 
     pub(crate) fn has_cni_provider(&self) -> bool {
         self.paths.cni_bin_dir.is_some()
+    }
+
+    pub(crate) fn snapshotter(&self) -> &str {
+        &self.snapshotter
+    }
+
+    pub(crate) fn handlers(&self) -> Handlers {
+        self.handlers.subscribe()
     }
 
     pub(crate) fn cri(&self) -> &Cri {

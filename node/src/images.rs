@@ -1,4 +1,4 @@
-//! Container images: pulled from a registry (`pull`, `keyring`), or imported: the built-in pause image and the archives in
+//! Container images: pulled from a registry (`pull`, `keyring`, `node_credentials`), or imported: the built-in pause image and the archives in
 //! `DATA_DIR/agent/images/`.
 //!
 //! Imports go through containerd's own `ctr` tool, which is part of every containerd package: an import is a
@@ -8,10 +8,13 @@
 //! Upstream: `pkg/kubelet/images`.
 
 mod archive;
+mod credential_provider;
 mod importer;
 pub(crate) mod keyring;
 mod layers;
+pub(crate) mod node_credentials;
 mod pause;
+pub(crate) mod private_yaml;
 pub(crate) mod pull;
 mod record;
 mod watcher;
@@ -35,6 +38,7 @@ pub(crate) struct ImagesConfig {
     pub agent_dir: PathBuf,
     /// containerd's socket, from [`crate::containerd::Containerd::socket`].
     pub containerd: PathBuf,
+    pub snapshotter: String,
 }
 
 impl ImagesConfig {

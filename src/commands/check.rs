@@ -60,7 +60,7 @@ pub async fn report(role: &Role, all: bool) -> Result<()> {
 fn programs(role: &Role) -> Vec<PreflightFailure> {
     role.node().map_or_else(Vec::new, |node| {
         node::check_programs(
-            node.container_runtime_endpoint.is_none(),
+            node.kubelet.container_runtime_endpoint.is_none(),
             node.proxy_mode == ProxyMode::Iptables,
         )
     })

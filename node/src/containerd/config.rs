@@ -1,17 +1,26 @@
-//! containerd's configuration as text: a pure function of the paths and of what the machine offers.
+//! Xebec's own part of containerd's configuration: a pure function of the paths, the options and what the machine offers.
 //!
 //! It must not know how containerd is started.
 
 use std::path::{Path, PathBuf};
 
 use node_io::find_program;
+use serde_json::json;
+use toml::{Table, Value};
 
+use super::handlers::{self, Handler};
 use super::{ContainerdError, state_dir};
+use crate::config::RuntimeConfig;
 use crate::images::PAUSE_IMAGE;
 
 /// The program that containerd starts for each pod.
 pub(crate) const SHIM: &str = "containerd-shim-runc-v2";
-const CRI_PLUGIN: &str = "io.containerd.grpc.v1.cri";
+pub(super) const CRI_PLUGIN: &str = "io.containerd.grpc.v1.cri";
+/// Where containerd 2 has its settings for images.
+pub(super) const IMAGES_PLUGIN: &str = "io.containerd.cri.v1.images";
+/// Where an operator writes `hosts.toml` files by hand.
+pub(super) const HOSTS_DIR: &str = "/etc/containerd/certs.d";
+pub(super) const SOCKET: &str = "containerd.sock";
 /// The kernel's limit for a Unix socket path, in bytes, without the final zero.
 const SOCKET_PATH_LIMIT: usize = 107;
 /// CAP_SYS_RESOURCE as a bit number (`capabilities(7)`): needed to lower an `oom_score_adj`.
@@ -42,6 +51,7 @@ pub(super) struct Paths {
     pub(super) former_state: PathBuf,
     pub(super) socket: PathBuf,
     pub(super) log: PathBuf,
+    pub(super) drop_ins: PathBuf,
     pub(super) cni_conf_dir: PathBuf,
     /// None: wherever the reference plugins are installed.
     pub(super) cni_bin_dir: Option<PathBuf>,
@@ -58,8 +68,9 @@ impl Paths {
             root: base.join("root"),
             state,
             former_state,
-            socket: base.join("containerd.sock"),
+            socket: base.join(SOCKET),
             log: base.join("containerd.log"),
+            drop_ins: agent.join("etc/containerd/config.toml.d"),
             cni_conf_dir: node_network::cni_conf_dir(&agent),
             cni_bin_dir: None,
         };
@@ -76,28 +87,35 @@ impl Paths {
     }
 }
 
+/// What is decided for one run of the agent.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Options {
+    pub(crate) runtime: RuntimeConfig,
+    pub(crate) systemd_cgroup: bool,
+}
+
 /// What the machine has; see [`machine_facts`].
 #[derive(Debug, Clone)]
 pub(super) struct MachineFacts {
     /// The containerd program.
     pub(super) containerd: PathBuf,
     pub(super) shim: PathBuf,
-    /// The runc program.
-    pub(super) runc: PathBuf,
+    /// runc, and the other runtimes that are installed.
+    pub(super) handlers: Vec<Handler>,
     /// The directory of the CNI plugins.
     pub(super) cni_bin_dir: PathBuf,
     /// Whether this process may lower the `oom_score_adj` of others.
     pub(super) may_lower_oom_score: bool,
-    pub(super) snapshotter: &'static str,
+    pub(super) has_selinux: bool,
 }
 
-/// Looks for containerd, runc and the CNI plugins, and at what this process may do.
+/// Looks for containerd, the runtimes and the CNI plugins, and at what this process may do.
 pub(super) fn machine_facts(paths: &Paths) -> Result<MachineFacts, ContainerdError> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     Ok(MachineFacts {
         containerd: installed("containerd", "containerd")?,
         shim: installed(SHIM, "containerd")?,
-        runc: installed("runc", "runc")?,
+        handlers: handlers::installed()?,
         cni_bin_dir: paths.cni_bin_dir.clone().or_else(cni_bin_dir).ok_or(
             ContainerdError::NotInstalled {
                 program: "the CNI plugin bridge",
@@ -105,7 +123,7 @@ pub(super) fn machine_facts(paths: &Paths) -> Result<MachineFacts, ContainerdErr
             },
         )?,
         may_lower_oom_score: has_capability(&status, CAP_SYS_RESOURCE),
-        snapshotter: snapshotter(),
+        has_selinux: crate::volumes::selinux::container_contexts().is_some(),
     })
 }
 
@@ -122,28 +140,6 @@ pub(crate) fn cni_bin_dir() -> Option<PathBuf> {
     dirs.find(|dir| dir.join("bridge").exists() && dir.join("host-local").exists())
 }
 
-pub(crate) fn has_overlayfs() -> bool {
-    let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    // Not listed before the module is loaded, which mounting does by itself: then the module's file decides.
-    filesystems.contains("overlay") || overlay_module_exists()
-}
-
-pub(crate) fn snapshotter() -> &'static str {
-    if has_overlayfs() {
-        "overlayfs"
-    } else {
-        "native"
-    }
-}
-
-fn overlay_module_exists() -> bool {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let dir = PathBuf::from("/lib/modules")
-        .join(release.trim())
-        .join("kernel/fs/overlayfs");
-    dir.is_dir()
-}
-
 /// Whether the `CapEff` line of `/proc/PID/status` holds a capability.
 fn has_capability(status: &str, bit: u32) -> bool {
     status
@@ -153,23 +149,72 @@ fn has_capability(status: &str, bit: u32) -> bool {
         .is_some_and(|mask| mask & (1 << bit) != 0)
 }
 
-fn quoted(path: &Path) -> String {
-    toml_string(&path.to_string_lossy())
+/// The table at `path`, which is created if it is missing, or if something else is there.
+pub(super) fn table_at<'a>(table: &'a mut Table, path: &[&str]) -> &'a mut Table {
+    path.iter().fold(table, |table, key| {
+        let value = table.entry(*key).or_insert_with(|| Table::new().into());
+        if !value.is_table() {
+            *value = Table::new().into();
+        }
+        value.as_table_mut().expect("it was made a table")
+    })
 }
 
-/// A TOML basic string.
-fn toml_string(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            c if c.is_control() => out.push_str(&format!("\\u{:04X}", c as u32)),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
+pub(super) fn path_value(path: &Path) -> Value {
+    path.to_string_lossy().into_owned().into()
+}
+
+/// The configuration without the operator's files. Version 2 is understood by containerd 1.3 to 2.x, and each ignores the keys and
+/// plugins that came later.
+pub(super) fn base(
+    paths: &Paths,
+    facts: &MachineFacts,
+    options: &Options,
+    snapshotter: &str,
+) -> Table {
+    let chosen = format!("io.containerd.snapshotter.v1.{snapshotter}");
+    let disabled = DISABLED_PLUGINS.into_iter().filter(|name| *name != chosen);
+    let disabled: Vec<&str> = disabled.collect();
+    let default_runtime = options.runtime.default_runtime.as_deref();
+    let cri = json!({
+        "sandbox_image": PAUSE_IMAGE,
+        "stream_server_address": "127.0.0.1",
+        "stream_server_port": "0",
+        "restrict_oom_score_adj": !facts.may_lower_oom_score,
+        "enable_selinux": facts.has_selinux && options.runtime.selinux != Some(false),
+        "enable_cdi": true,
+        "enable_unprivileged_ports": true,
+        "enable_unprivileged_icmp": true,
+        "max_container_log_line_size": 16384,
+        "containerd": {
+            "snapshotter": snapshotter,
+            "default_runtime_name": default_runtime.unwrap_or(handlers::DEFAULT),
+            "runtimes": handlers::runtimes(&facts.handlers),
+        },
+        "registry": {"config_path": HOSTS_DIR},
+        "cni": {
+            "bin_dir": path_value(&facts.cni_bin_dir),
+            "conf_dir": path_value(&paths.cni_conf_dir),
+        },
+    });
+    let config = json!({
+        "version": 2,
+        "root": path_value(&paths.root),
+        "state": path_value(&paths.state),
+        "disabled_plugins": disabled,
+        // Unless it is required, containerd runs on when CRI fails to load.
+        "required_plugins": [CRI_PLUGIN],
+        "oom_score": 0,
+        "grpc": {"address": path_value(&paths.socket)},
+        "plugins": {
+            CRI_PLUGIN: cri,
+            // The transfer service of containerd 2.1 has settings of its own for snapshotters and registries.
+            IMAGES_PLUGIN: {"use_local_image_pull": true},
+            // Its socket has one path for the whole machine: containerd 2 would take it from the distribution's own.
+            "io.containerd.nri.v1.nri": {"disable": true},
+        },
+    });
+    Table::try_from(config).expect("TOML can hold any JSON object without null")
 }
 
 /// Without CRI containerd only runs to be repaired.
@@ -179,87 +224,33 @@ pub(super) enum Plugins {
     WithoutCri,
 }
 
-/// The configuration file. Version 2 is understood by containerd 1.3 to 2.x.
-pub(super) fn render(
-    paths: &Paths,
-    state: &Path,
-    facts: &MachineFacts,
-    plugins: Plugins,
-) -> String {
-    let mut disabled = DISABLED_PLUGINS.map(toml_string).to_vec();
-    // Unless it is required, containerd runs on when CRI fails to load.
-    let mut required = toml_string(CRI_PLUGIN);
+/// The configuration file.
+pub(super) fn render(config: &Table, state: &Path, plugins: Plugins) -> String {
+    let mut config = config.clone();
+    config.insert("state".into(), path_value(state));
     if plugins == Plugins::WithoutCri {
-        disabled.push(std::mem::take(&mut required));
+        config.remove("required_plugins");
+        if let Some(Value::Array(disabled)) = config.get_mut("disabled_plugins") {
+            disabled.push(CRI_PLUGIN.into());
+        }
     }
     format!(
-        r#"# Written by xebec at every start: changes here are lost.
-version = 2
-root = {root}
-state = {state}
-disabled_plugins = [{disabled}]
-required_plugins = [{required}]
-oom_score = 0
-
-[grpc]
-  address = {socket}
-
-# Its socket has one path for the whole machine: containerd 2 would take it from the distribution's own.
-[plugins."io.containerd.nri.v1.nri"]
-  disable = true
-
-[plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = {sandbox}
-  stream_server_address = "127.0.0.1"
-  stream_server_port = "0"
-  restrict_oom_score_adj = {restrict}
-  enable_unprivileged_ports = true
-  enable_unprivileged_icmp = true
-  max_container_log_line_size = 16384
-
-[plugins."io.containerd.grpc.v1.cri".containerd]
-  snapshotter = "{snapshotter}"
-  default_runtime_name = "runc"
-
-[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
-  runtime_type = "io.containerd.runc.v2"
-
-[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-  BinaryName = {runc}
-  SystemdCgroup = false
-
-[plugins."io.containerd.grpc.v1.cri".registry]
-  config_path = "/etc/containerd/certs.d"
-
-[plugins."io.containerd.grpc.v1.cri".cni]
-  bin_dir = {cni_bin}
-  conf_dir = {cni_conf}
-"#,
-        root = quoted(&paths.root),
-        state = quoted(state),
-        disabled = disabled.join(", "),
-        socket = quoted(&paths.socket),
-        sandbox = toml_string(PAUSE_IMAGE),
-        snapshotter = facts.snapshotter,
-        restrict = !facts.may_lower_oom_score,
-        runc = quoted(&facts.runc),
-        cni_bin = quoted(&facts.cni_bin_dir),
-        cni_conf = quoted(&paths.cni_conf_dir),
+        "# Written by xebec: changes here are lost. Put yours into ../etc/containerd/config.toml.d.\n{config}"
     )
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn facts() -> MachineFacts {
+    pub(in crate::containerd) fn facts() -> MachineFacts {
         MachineFacts {
             containerd: "/usr/bin/containerd".into(),
             shim: "/usr/bin/containerd-shim-runc-v2".into(),
-            runc: "/usr/sbin/runc".into(),
+            handlers: handlers::found(|name| (name == "runc").then(|| "/usr/sbin/runc".into())),
             cni_bin_dir: "/usr/lib/cni".into(),
             may_lower_oom_score: false,
-            snapshotter: "overlayfs",
+            has_selinux: false,
         }
     }
 
@@ -268,27 +259,33 @@ mod tests {
     }
 
     #[test]
-    fn machine_decides_oom_and_snapshotter() {
-        let paths = paths("/var/lib/xebec/agent").expect("short path");
-        let text = render(&paths, &paths.state, &facts(), Plugins::WithCri);
-        assert!(
-            text.contains(r#"state = "/run/xebec/containerd-"#),
-            "{text}"
-        );
-        assert!(text.contains("restrict_oom_score_adj = true"), "{text}");
-        assert!(text.contains(r#"snapshotter = "overlayfs""#), "{text}");
-        assert!(
-            text.contains(r#"address = "/var/lib/xebec/agent/containerd/containerd.sock""#),
-            "{text}"
-        );
+    fn machine_and_options_decide() {
+        let paths = paths("/var/lib/xe\"bec/agent").expect("short path");
+        let cri = |facts: &MachineFacts, selinux, snapshotter| {
+            let mut options = Options::default();
+            options.runtime.selinux = selinux;
+            let config = base(&paths, facts, &options, snapshotter);
+            let text = render(&config, &paths.state, Plugins::WithCri);
+            let config: Table = text.parse().expect("valid TOML");
+            assert_eq!(config["grpc"]["address"], path_value(&paths.socket));
+            let disabled = config["disabled_plugins"].to_string();
+            assert!(!disabled.contains(snapshotter), "{disabled}");
+            config["plugins"][CRI_PLUGIN].clone()
+        };
+        let plain = cri(&facts(), None, "overlayfs");
+        assert_eq!(plain["restrict_oom_score_adj"], true.into());
+        assert_eq!(plain["enable_selinux"], false.into());
         let rich = MachineFacts {
             may_lower_oom_score: true,
-            snapshotter: "native",
+            has_selinux: true,
             ..facts()
         };
-        let text = render(&paths, &paths.state, &rich, Plugins::WithCri);
-        assert!(text.contains("restrict_oom_score_adj = false"), "{text}");
-        assert!(text.contains(r#"snapshotter = "native""#), "{text}");
+        let found = cri(&rich, None, "btrfs");
+        assert_eq!(found["restrict_oom_score_adj"], false.into());
+        assert_eq!(found["enable_selinux"], true.into());
+        assert_eq!(found["containerd"]["snapshotter"], "btrfs".into());
+        let turned_off = cri(&rich, Some(false), "native");
+        assert_eq!(turned_off["enable_selinux"], false.into());
     }
 
     #[test]
@@ -306,10 +303,5 @@ mod tests {
             CAP_SYS_RESOURCE
         ));
         assert!(!has_capability("", CAP_SYS_RESOURCE));
-    }
-
-    #[test]
-    fn strings_are_escaped() {
-        assert_eq!(toml_string("a\"b\\c\n"), r#""a\"b\\c\u000A""#);
     }
 }

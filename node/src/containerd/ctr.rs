@@ -1,5 +1,6 @@
 //! Runs `ctr`, containerd's own client, for work that takes many calls of its API: imports, unpacking, removing a task.
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -7,12 +8,28 @@ use node_io::truncate;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use super::ContainerdError;
-use super::config::installed;
+use super::config::{SOCKET, installed};
+use super::{ContainerdError, snapshotter};
 use crate::images::NAMESPACE;
 
 /// How much of `ctr`'s error output is passed on.
 const MAX_REASON_BYTES: usize = 500;
+
+/// The variables with which `ctr` and `crictl` use the containerd of an agent. None if it has no socket.
+pub fn client_environment(agent_dir: &Path) -> Option<Vec<(&'static str, OsString)>> {
+    let folder = agent_dir.join("containerd").canonicalize().ok()?;
+    let socket = Some(folder.join(SOCKET)).filter(|socket| socket.exists())?;
+    let endpoint = OsString::from_iter(["unix://".as_ref(), socket.as_os_str()]);
+    let mut variables = vec![
+        ("CONTAINERD_ADDRESS", socket.into()),
+        ("CONTAINERD_NAMESPACE", NAMESPACE.into()),
+        ("CONTAINER_RUNTIME_ENDPOINT", endpoint.clone()),
+        ("IMAGE_SERVICE_ENDPOINT", endpoint),
+    ];
+    let snapshotter = snapshotter::recorded(&folder.join("root"));
+    variables.extend(snapshotter.map(|name| ("CONTAINERD_SNAPSHOTTER", name.into())));
+    Some(variables)
+}
 
 /// What `ctr` printed. It is killed when the future is dropped.
 pub(crate) async fn ctr(

@@ -2,8 +2,9 @@
 //!
 //! containerd holds the file open, so that its output survives a death of this process; a pipe would not.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// A log larger than this many bytes is moved aside.
@@ -15,7 +16,10 @@ const FATAL_WITHIN_LINES: usize = 10;
 
 /// Opens the log for appending, which makes truncating it safe while containerd writes.
 pub(super) fn open(path: &Path) -> std::io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+    let log = OpenOptions::new().create(true).append(true).open(path)?;
+    // At the debug level it holds the registries' credentials.
+    let _ = log.set_permissions(Permissions::from_mode(0o600));
+    Ok(log)
 }
 
 /// Copies a log that has grown too large to `NAME.1` and empties it.

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::config::Plugins;
-use super::{Api, Containerd, ctr, remove_state};
+use super::{Api, Containerd, Options, ctr, remove_state, snapshotter};
 use crate::cri::Cri;
 use crate::images::PAUSE_IMAGE;
 use crate::kuberuntime::container_runtime::Runtime;
@@ -212,8 +212,13 @@ struct Agent {
 impl Agent {
     async fn start(dir: &Path) -> Agent {
         let (health, tasks, stop) = Default::default();
-        let runtime =
-            Runtime::own(dir, node_network::Backend::Auto, &health).expect("a short path");
+        let runtime = Runtime::own(
+            dir,
+            node_network::Backend::Auto,
+            Options::default(),
+            &health,
+        )
+        .expect("a short path");
         runtime.spawn_tasks(&tasks, &stop);
         let ready = tokio::time::timeout(WAIT_TIMEOUT, runtime.ready()).await;
         assert!(ready.is_ok(), "{:?}", health.problems());
@@ -350,7 +355,8 @@ async fn lose_containers(agent_dir: PathBuf) {
 
     // A client that does not notice creates the container again. Then containerd refuses to start.
     make_unwritable(&pod.container);
-    let unsupervised = Containerd::new(&agent_dir, &Health::default()).expect("a short path");
+    let unsupervised =
+        Containerd::new(&agent_dir, Options::default(), &Health::default()).expect("a short path");
     let (process, _) = unsupervised.spawn(Plugins::WithCri).expect("it starts");
     let cri = Cri::new(&unsupervised.socket().to_string_lossy());
     until("CRI responds", async || cri.version().await.is_ok()).await;
@@ -480,4 +486,30 @@ fn two_pods_talk_through_a_service_and_outlive_containerd() {
 #[test]
 fn containers_that_containerd_cannot_load_block_nothing() {
     on_a_node(lose_containers);
+}
+
+#[test]
+fn the_disk_decides_the_snapshotter() {
+    if let Some(reason) = missing(&["mount"]) {
+        skip::because(reason);
+        return;
+    }
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let shell = |script: &str| {
+        let mut command = Command::new("sh");
+        let status = command.args(["-ec", script]).current_dir(&dir).status();
+        assert!(status.expect("a shell").success(), "{script}");
+    };
+    shell(
+        "mkdir disk; mount -t tmpfs tmpfs disk; cd disk; mkdir lower upper work merged full
+         mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay merged
+         mount -t tmpfs -o nr_inodes=1 tmpfs full",
+    );
+    let found = ["disk/root", "disk/merged/root", "disk/full/root"].map(|root| {
+        let root = dir.path().join(root);
+        let chosen = snapshotter::choose(&root, None);
+        format!("{chosen} {}", snapshotter::recorded(&root).is_some())
+    });
+    shell("umount --recursive disk");
+    assert_eq!(found, ["overlayfs true", "native true", "overlayfs false"]);
 }

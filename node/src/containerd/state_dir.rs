@@ -15,8 +15,8 @@ use nix::mount::{MsFlags, mount};
 use node_io::{processes, same_file};
 use sha2::{Digest, Sha256};
 
-use super::ContainerdError;
 use super::config::Paths;
+use super::{ContainerdError, default_socket};
 use crate::volumes;
 
 const PARENT: &str = "/run/xebec";
@@ -103,6 +103,7 @@ fn shim_socket(bundle: &Path) -> Option<PathBuf> {
 
 /// Removes the state below `/run`, as a reboot does. containerd and its shims must have ended.
 pub(crate) fn remove_state(agent_dir: &Path) -> io::Result<()> {
+    default_socket::unlink(&agent_dir.join("containerd"));
     let (state, former) = state_paths(agent_dir);
     if same_file(&state, &former) {
         // 0.2.0 may have mounted root filesystems by this path.

@@ -3,15 +3,20 @@
 //! It must not know what containerd is used for.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use node_io::Process;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::api::Api;
-use super::config::{MachineFacts, Plugins, machine_facts, render};
+use super::config::{Plugins, render};
+use super::desired::Desired;
 use super::fingerprint::Fingerprint;
-use super::{Containerd, ContainerdError, log_file, process, recovery, state_dir};
+use super::{
+    Containerd, ContainerdError, default_socket, log_file, process, recovery, state_dir,
+    write_if_changed,
+};
 use crate::cri::{Cri, Hold};
 
 /// The first delay before a restart; each further one is twice as long.
@@ -20,8 +25,10 @@ const FIRST_DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// A containerd that has lived this long starts again with the first delay.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// How often containerd is probed, and its programs and its disk are looked at.
+/// How often containerd is probed, and its disk is looked at.
 pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(2);
+/// How often its programs and the operator's files are looked at while nothing changes.
+const UPDATE_PERIOD: Duration = Duration::from_secs(7);
 /// A probe that takes longer fails.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a containerd that is starting is probed.
@@ -74,12 +81,19 @@ impl Containerd {
     /// The life of one containerd process.
     async fn run_once(&self, is_reload: bool) -> Result<Restart, ContainerdError> {
         self.cri.gate().hold(Hold::Containers);
-        let (process, running) = match self.attach().await {
+        self.has_responded.store(false, Relaxed);
+        let (process, running, last_drop_in) = match self.attach().await {
             Some(process) => {
                 let running = Fingerprint::of_process(process.pid());
-                (process, running)
+                (process, running, None)
             }
-            None => self.spawn(Plugins::WithCri)?,
+            None => {
+                let started = self.spawn(Plugins::WithCri);
+                let end_search =
+                    |e: &ContainerdError| self.search.lock().failed(None, e.to_string());
+                let (process, desired) = started.inspect_err(end_search)?;
+                (process, desired.fingerprint, desired.last_drop_in)
+            }
         };
         let restart = tokio::select! {
             biased;
@@ -90,6 +104,14 @@ impl Containerd {
             never = self.maintain_disk() => match never {},
         };
         self.cri.gate().hold(Hold::Containers);
+        if let Err(ContainerdError::Exited(error)) = &restart
+            && !self.has_responded.load(Relaxed)
+        {
+            let error = error.clone().unwrap_or_else(|| "it exited".into());
+            let has_other_cause = self.reserve.disk_is_full() || recovery::is_name_conflict(&error);
+            let suspect = last_drop_in.as_ref().filter(|_| !has_other_cause);
+            self.search.lock().failed(suspect, error);
+        }
         let (restart, pid) = (restart?, process.pid());
         match &restart {
             Restart::Outdated(changed) => tracing::info!(pid, changed, "replacing containerd"),
@@ -120,41 +142,26 @@ impl Containerd {
         None
     }
 
-    fn desired(&self, facts: &MachineFacts) -> Fingerprint {
-        // The location of the state is no reason for a restart.
-        let text = render(&self.paths, &self.paths.state, facts, Plugins::WithCri);
-        Fingerprint::desired(&text, facts)
-    }
-
-    pub(super) fn spawn(
-        &self,
-        plugins: Plugins,
-    ) -> Result<(Process, Fingerprint), ContainerdError> {
-        let (paths, facts) = (&self.paths, machine_facts(&self.paths)?);
+    pub(super) fn spawn(&self, plugins: Plugins) -> Result<(Process, Desired), ContainerdError> {
+        let (paths, mut desired) = (&self.paths, self.desired()?);
         if self.reserve.disk_is_full() {
             self.reserve.release_piece();
         }
         for dir in [&paths.root, &paths.cni_conf_dir] {
             std::fs::create_dir_all(dir).map_err(ContainerdError::file("cannot create", dir))?;
         }
-        let text = render(paths, state_dir::prepare(paths)?, &facts, plugins);
-        let old = std::fs::read_to_string(&paths.config).unwrap_or_default();
-        let written = match old == text {
-            true => Ok(()),
-            false => atomic_file::write(&paths.config, text, 0o644),
-        };
-        let fingerprint = match written {
-            Ok(()) if plugins == Plugins::WithCri => self.desired(&facts),
-            Err(error) if old.is_empty() => {
-                let path = &paths.config;
-                return Err(ContainerdError::file("cannot write", path)(error.source));
+        let text = render(&desired.config, state_dir::prepare(paths)?, plugins);
+        match write_if_changed(&paths.config, &text) {
+            Ok(()) if plugins == Plugins::WithCri => {}
+            Err(error) if !paths.config.metadata().is_ok_and(|old| old.len() > 0) => {
+                return Err(ContainerdError::file("cannot write", &paths.config)(error));
             }
             // On a full disk the former configuration does, until there is space.
-            _ => Fingerprint::default(),
-        };
-        let process = process::spawn(paths, &facts, &fingerprint)?;
+            _ => desired.fingerprint = Fingerprint::default(),
+        }
+        let process = process::spawn(paths, &desired.facts, &desired.fingerprint)?;
         tracing::info!(pid = process.pid(), socket = %paths.socket.display(), "started containerd");
-        Ok((process, fingerprint))
+        Ok((process, desired))
     }
 
     /// Reports to the health check, and returns when containerd has not responded for too long.
@@ -165,6 +172,9 @@ impl Containerd {
             let cri = Cri::new(&self.paths.socket.to_string_lossy());
             let cause = match timeout(PROBE_TIMEOUT, cri.version()).await {
                 Ok(Ok(_)) => {
+                    if !self.has_responded.swap(true, Relaxed) {
+                        self.search.lock().started();
+                    }
                     (has_responded, silent_since) = (true, None);
                     self.check.pass();
                     sleep(PROBE_PERIOD).await;
@@ -192,14 +202,21 @@ impl Containerd {
         // While a package is being installed its files change one after the other: they must stay the same for one period.
         let mut last = None;
         loop {
-            match self.changes(running, &mut last).await {
+            let has_responded = self.has_responded.load(Relaxed);
+            match self.changes(running, &mut last, has_responded).await {
                 Ok(Some(changes)) => {
                     self.update_check.pass();
                     return changes;
                 }
                 outcome => self.update_check.record(&outcome),
             }
-            sleep(PROBE_PERIOD).await;
+            let is_at_rest = has_responded && last.as_ref() == Some(running);
+            sleep(if is_at_rest {
+                UPDATE_PERIOD
+            } else {
+                PROBE_PERIOD
+            })
+            .await;
         }
     }
 
@@ -207,11 +224,21 @@ impl Containerd {
         &self,
         running: &Fingerprint,
         last: &mut Option<Fingerprint>,
+        has_responded: bool,
     ) -> Result<Option<String>, ContainerdError> {
-        let facts = machine_facts(&self.paths)?;
-        let desired = self.desired(&facts);
+        let Desired {
+            facts,
+            fingerprint: desired,
+            handlers,
+            ..
+        } = self.desired()?;
         let is_settled = last.replace(desired.clone()).is_none_or(|l| l == desired);
         let changes = desired.changes_since(running).join(", ");
+        if changes.is_empty() && has_responded {
+            default_socket::link(&self.paths.socket);
+            let publish = |known: &mut Option<_>| known.replace(handlers.clone()) != Some(handlers);
+            self.handlers.send_if_modified(publish);
+        }
         if changes.is_empty() || !is_settled {
             return Ok(None);
         }

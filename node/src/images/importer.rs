@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::layers::Layers;
 use super::record::{Record, Stamp};
 use super::{ImageError, ImagesConfig, PAUSE_IMAGE, archive, pause};
-use crate::containerd::{Api, ContainerdError, ctr, snapshotter};
+use crate::containerd::{Api, ContainerdError, ctr};
 
 /// File name endings of archives that are imported.
 const EXTENSIONS: [&str; 3] = [".tar", ".tar.gz", ".tgz"];
@@ -139,7 +139,12 @@ impl Importer {
 
     async fn run_ctr(&self, file: &str, stdin: &[u8]) -> Result<String, ContainerdError> {
         let socket = &self.config.containerd;
-        let mut arguments = vec!["images", "import", "--snapshotter", snapshotter()];
+        let mut arguments = vec![
+            "images",
+            "import",
+            "--snapshotter",
+            &self.config.snapshotter,
+        ];
         // Without it ctr 2 prints shortened names; ctr 1.6 does not have the flag.
         let help = ctr(socket, &["images", "import", "--help"], &[]).await?;
         if help.contains("--local") {

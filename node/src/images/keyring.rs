@@ -1,4 +1,4 @@
-//! Credentials for image registries out of pull Secrets, chosen by host and path as the kubelet does. Pure.
+//! Credentials for image registries in Docker's format, chosen by host and path as the kubelet does. Pure.
 //!
 //! Upstream: `pkg/credentialprovider/keyring.go`.
 
@@ -20,7 +20,7 @@ pub(crate) struct Credential {
     pub(crate) auth: AuthConfig,
     /// Of user and password: equal ones open the same images.
     pub(crate) hash: String,
-    /// Uid of the Secret.
+    /// Uid of the Secret; empty for the node's own.
     pub(crate) secret: String,
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn repository(image: &str) -> &str {
 }
 
 /// With its registry in front, as Docker completes it.
-fn full_name(image: &str) -> String {
+pub(super) fn full_name(image: &str) -> String {
     let name = repository(image);
     match name.split_once('/') {
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => name.to_string(),
@@ -45,7 +45,7 @@ fn full_name(image: &str) -> String {
 }
 
 /// Host and path of an entry, which may be written as a URL. `/v1/` and `/v2/` mean the whole registry.
-fn key(entry: &str) -> String {
+pub(super) fn key(entry: &str) -> String {
     let rest = entry
         .strip_prefix("https://")
         .or_else(|| entry.strip_prefix("http://"))
@@ -60,7 +60,7 @@ fn key(entry: &str) -> String {
 }
 
 /// Whether credentials for `key` are good for the image: its path begins so, and each part of its host matches.
-fn covers(key: &str, image: &str) -> bool {
+pub(super) fn covers(key: &str, image: &str) -> bool {
     let split = |text: &str| -> (Vec<String>, Option<String>, String) {
         let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         let (host, port) = match authority.split_once(':') {
@@ -102,8 +102,12 @@ pub(crate) fn credentials<'a>(
     image: &str,
     secrets: impl Iterator<Item = &'a Secret>,
 ) -> Vec<Credential> {
+    matching(image, secrets.filter_map(of_secret).flatten().collect())
+}
+
+/// Those of `all`, which are by their keys, that are good for the image, the most specific first.
+pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<Credential> {
     let name = full_name(image);
-    let mut all: Vec<(String, Credential)> = secrets.filter_map(entries).flatten().collect();
     all.sort_by(|(a, _), (b, _)| b.cmp(a));
     let found: Vec<Credential> = all
         .iter()
@@ -119,7 +123,7 @@ pub(crate) fn credentials<'a>(
     of_default.map(|(_, credential)| credential).collect()
 }
 
-fn entries(secret: &Secret) -> Option<Vec<(String, Credential)>> {
+fn of_secret(secret: &Secret) -> Option<Vec<(String, Credential)>> {
     let data = secret.data.as_ref()?;
     let modern = data
         .get(".dockerconfigjson")
@@ -128,7 +132,11 @@ fn entries(secret: &Secret) -> Option<Vec<(String, Credential)>> {
         Some(config) => config.get("auths")?.clone(),
         None => serde_json::from_slice(&data.get(".dockercfg")?.0).ok()?,
     };
-    let uid = secret.metadata.uid.clone().unwrap_or_default();
+    entries(&list, secret.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// The credentials in the `auths` of a `config.json`, by their keys.
+pub(super) fn entries(list: &Value, uid: &str) -> Option<Vec<(String, Credential)>> {
     let one = |(name, entry): (&String, &Value)| {
         let auth = auth(entry);
         let mut hash = Sha256::new();
@@ -139,7 +147,7 @@ fn entries(secret: &Secret) -> Option<Vec<(String, Credential)>> {
         let credential = Credential {
             auth,
             hash: hex::encode(hash.finalize()),
-            secret: uid.clone(),
+            secret: uid.into(),
         };
         (key(name), credential)
     };

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use super::{ImageError, ImagesConfig};
-use crate::containerd::{Api, Snapshot, ctr, snapshotter};
+use crate::containerd::{Api, Snapshot, ctr};
 
 /// The [`identity`] of each layer whose files are on the disk.
 type Synced = BTreeSet<String>;
@@ -54,14 +54,16 @@ impl Layers {
         let Some(synced) = &self.synced else {
             return Ok(());
         };
-        let snapshots = self.api.snapshots(snapshotter()).await?;
+        let snapshots = self.api.snapshots(&self.config.snapshotter).await?;
         let unsafe_ones = not_synced(&snapshots, synced);
         if unsafe_ones.is_empty() {
             return Ok(());
         }
         tracing::warn!("unpacking image layers again that may not have reached the disk");
         for name in unsafe_ones {
-            self.api.remove_snapshot(snapshotter(), name).await?;
+            self.api
+                .remove_snapshot(&self.config.snapshotter, name)
+                .await?;
         }
         let images = self.api.images().await?.into_iter();
         let digests: BTreeSet<String> = images.filter_map(|i| Some(i.target?.digest)).collect();
@@ -70,7 +72,7 @@ impl Layers {
                 "snapshots",
                 "unpack",
                 "--snapshotter",
-                snapshotter(),
+                &self.config.snapshotter,
                 digest,
             ];
             // If this fails, containerd unpacks the image when a container needs it.
@@ -83,7 +85,7 @@ impl Layers {
 
     /// Puts new layers on the disk and records them. If that fails, they are only unpacked once more after a reboot.
     pub(super) async fn sync(&mut self) {
-        let Ok(snapshots) = self.api.snapshots(snapshotter()).await else {
+        let Ok(snapshots) = self.api.snapshots(&self.config.snapshotter).await else {
             return;
         };
         let layers = snapshots.iter().filter(|snapshot| snapshot.is_layer());
@@ -91,8 +93,10 @@ impl Layers {
         if self.synced.as_ref().is_some_and(|s| layers.is_subset(s)) {
             return;
         }
-        let path = self.config.synced_layers();
-        let saving = tokio::task::spawn_blocking(move || save(&path, &layers).map(|()| layers));
+        let (path, snapshotter) = (self.config.synced_layers(), self.config.snapshotter.clone());
+        let saving = tokio::task::spawn_blocking(move || {
+            save(&path, &snapshotter, &layers).map(|()| layers)
+        });
         match saving.await.unwrap_or_else(|e| Err(io::Error::other(e))) {
             Ok(layers) => self.synced = Some(layers),
             Err(error) => tracing::debug!(%error, "failed to record the synced layers"),
@@ -100,10 +104,12 @@ impl Layers {
     }
 }
 
-fn save(path: &Path, layers: &Synced) -> io::Result<()> {
+fn save(path: &Path, snapshotter: &str, layers: &Synced) -> io::Result<()> {
     // containerd's root, or the disk that somebody has mounted for its snapshots.
-    let snapshots = path.with_file_name(format!("io.containerd.snapshotter.v1.{}", snapshotter()));
-    rustix::fs::syncfs(std::fs::File::open(snapshots)?)?;
+    let snapshots = path.with_file_name(format!("io.containerd.snapshotter.v1.{snapshotter}"));
+    // One that runs outside containerd has no folder there.
+    let root = || std::fs::File::open(path.with_file_name("."));
+    rustix::fs::syncfs(std::fs::File::open(snapshots).or_else(|_| root())?)?;
     Ok(atomic_file::write(
         path,
         serde_json::to_vec(layers)?,

@@ -16,6 +16,7 @@ use crate::cri::{Cri, describe};
 use crate::error::aggregate;
 use crate::events::Recorder;
 use crate::images::keyring::{self, Credential};
+use crate::images::node_credentials::NodeCredentials;
 use crate::kuberuntime::env::Sources;
 use crate::pod::backoff::Backoff;
 use crate::pod::observed::Waiting;
@@ -44,6 +45,9 @@ enum PullFailure {
 
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
+    /// The pod's owner may read this, and the plugin's own words are for the node's.
+    #[error("the credential provider {0} failed: see the node's log")]
+    Provider(String),
     #[error("image not found after pulling")]
     NotFound,
     #[error("{}", describe(.0))]
@@ -99,6 +103,7 @@ pub(crate) struct Pull<'a> {
     pub(crate) cri: &'a Cri,
     pub(crate) recorder: &'a Recorder,
     pub(crate) records: &'a PullRecords,
+    pub(crate) node_credentials: &'a NodeCredentials,
     pub(crate) pod: &'a Pod,
     pub(crate) image_request: ImageRequest<'a>,
     pub(crate) sources: &'a Sources,
@@ -200,7 +205,7 @@ impl Pull<'_> {
         }
     }
 
-    /// Tries each credential until the registry accepts one.
+    /// Tries each credential, the pod's before the node's, until the registry accepts one.
     async fn pull_with(
         &self,
         image: &str,
@@ -211,11 +216,12 @@ impl Pull<'_> {
             source,
         };
         let intent = self.records.begin(image).map_err(unrecorded)?;
-        let mut candidates: Vec<Option<&Credential>> = credentials.iter().map(Some).collect();
+        let (of_node, failed_providers) = self.node_credentials.lookup(image).await;
+        let mut candidates: Vec<_> = credentials.iter().chain(&of_node).map(Some).collect();
         if candidates.is_empty() {
             candidates.push(None);
         }
-        let mut errors = Vec::new();
+        let mut errors = Vec::from_iter(failed_providers.into_iter().map(AttemptError::Provider));
         for credential in candidates {
             let auth = credential.map(|c| c.auth.clone());
             let pulled = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
@@ -224,7 +230,8 @@ impl Pull<'_> {
             };
             match pulled {
                 Ok(Some(found)) => {
-                    intent.pulled(&found, credential);
+                    // Every pod has the node's credentials.
+                    intent.pulled(&found, credential.filter(|c| credentials.contains(c)));
                     return Ok(found);
                 }
                 Ok(None) => errors.push(AttemptError::NotFound),

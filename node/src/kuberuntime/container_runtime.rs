@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use health::Health;
-use k8s_cri::v1::{CgroupDriver, StatusResponse, VersionResponse};
+use k8s_cri::v1::VersionResponse;
 use node_network::prepare_netns_dir;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::AgentConfig;
-use crate::containerd::{Containerd, PROBE_PERIOD, PROBE_TIMEOUT};
+use crate::config::{AgentConfig, RuntimeConfig};
+use crate::containerd::{Containerd, Handlers, Options, PROBE_PERIOD, PROBE_TIMEOUT};
 use crate::cri::{Cri, Hold};
 use crate::error::AgentError;
 use crate::images::{self, ImagesConfig};
-use crate::kuberuntime::{address_leases, log_rotation};
+use crate::kuberuntime::address_leases;
 use crate::resources::cgroups::Driver;
 
 /// How often a runtime that has not responded yet is asked.
@@ -25,6 +25,8 @@ const READY_PERIOD: Duration = Duration::from_millis(100);
 /// The container runtime: somebody else's, or our own.
 pub(crate) struct Runtime {
     pub(crate) cri: Cri,
+    /// That of our own containerd; another runtime has to be asked.
+    pub(crate) cgroup_driver: Option<Driver>,
     own: Option<(Arc<Containerd>, ImagesConfig)>,
     health: Health,
 }
@@ -32,26 +34,38 @@ pub(crate) struct Runtime {
 impl Runtime {
     /// Starts nothing yet.
     pub(crate) fn new(config: &AgentConfig) -> Result<Runtime, AgentError> {
-        match &config.container_runtime_endpoint {
-            None => Runtime::own(&config.data_dir, config.backend, &config.health),
-            Some(endpoint) => Ok(Runtime {
+        if let Some(endpoint) = &config.container_runtime_endpoint {
+            warn_of_unused_options(&config.runtime);
+            return Ok(Runtime {
                 cri: Cri::new(endpoint),
+                cgroup_driver: None,
                 own: None,
                 health: config.health.clone(),
-            }),
+            });
         }
+        let driver = Driver::for_own_runtime(&config.data_dir, config.kubelet.cgroup_driver);
+        let options = Options {
+            runtime: config.runtime.clone(),
+            systemd_cgroup: driver == Driver::Systemd,
+        };
+        Ok(Runtime {
+            cgroup_driver: Some(driver),
+            ..Runtime::own(&config.data_dir, config.backend, options, &config.health)?
+        })
     }
 
     /// A containerd that the agent runs itself, below `agent_dir`.
     pub(crate) fn own(
         agent_dir: &std::path::Path,
         backend: node_network::Backend,
+        options: Options,
         health: &Health,
     ) -> Result<Runtime, AgentError> {
-        let containerd = Containerd::new(agent_dir, health).map_err(|e| AgentError::Runtime {
-            endpoint: "containerd".into(),
-            source: e.into(),
-        })?;
+        let containerd =
+            Containerd::new(agent_dir, options, health).map_err(|e| AgentError::Runtime {
+                endpoint: "containerd".into(),
+                source: e.into(),
+            })?;
         let containerd = match backend {
             node_network::Backend::None => containerd.with_cni_provider(),
             _ => containerd,
@@ -59,14 +73,26 @@ impl Runtime {
         let images = ImagesConfig {
             agent_dir: agent_dir.to_owned(),
             containerd: containerd.socket().to_owned(),
+            snapshotter: containerd.snapshotter().to_owned(),
         };
         let cri = containerd.cri().clone();
         cri.gate().hold(Hold::Images);
         Ok(Runtime {
             cri,
+            cgroup_driver: None,
             own: Some((Arc::new(containerd), images)),
             health: health.clone(),
         })
+    }
+
+    /// Those of our own containerd.
+    pub(crate) fn handlers(&self) -> Option<Handlers> {
+        self.own.as_ref().map(|(own, _)| own.handlers())
+    }
+
+    /// That of our own containerd.
+    pub(crate) fn snapshotter(&self) -> Option<&str> {
+        self.own.as_ref().map(|(own, _)| own.snapshotter())
     }
 
     /// Starts containerd and what looks after it. Containers keep running after `stop`.
@@ -74,7 +100,6 @@ impl Runtime {
         if let Err(error) = prepare_netns_dir() {
             tracing::warn!(%error, "pods may not end after `ip netns add`");
         }
-        self.spawn(tasks, stop, "log-rotation", log_rotation::run);
         let Some((containerd, images)) = self.own.clone() else {
             let fix = "start the runtime that --container-runtime-endpoint names";
             let check = self.health.check("runtime", fix);
@@ -125,6 +150,18 @@ impl Runtime {
     }
 }
 
+fn warn_of_unused_options(options: &RuntimeConfig) {
+    let flags = [
+        ("--private-registry", options.private_registry.is_some()),
+        ("--snapshotter", options.snapshotter.is_some()),
+        ("--selinux", options.selinux.is_some()),
+        ("--default-runtime", options.default_runtime.is_some()),
+    ];
+    for (flag, _) in flags.iter().filter(|(_, is_given)| *is_given) {
+        tracing::warn!("{flag} has no effect with --container-runtime-endpoint");
+    }
+}
+
 /// Probes a runtime that the agent cannot restart.
 async fn probe(cri: Cri, check: health::Check) {
     let probe = || {
@@ -135,29 +172,4 @@ async fn probe(cri: Cri, check: health::Check) {
         }
     };
     check.probe(PROBE_PERIOD, PROBE_TIMEOUT, probe).await;
-}
-
-/// Who makes cgroups, as the runtime says; containerd before 2.0 says it in its own configuration only.
-pub(crate) async fn cgroup_driver(cri: &Cri, status: &StatusResponse) -> Driver {
-    if let Ok(reply) = cri.runtime_config().await
-        && let Some(linux) = reply.linux
-    {
-        return match linux.cgroup_driver() {
-            CgroupDriver::Systemd => Driver::Systemd,
-            CgroupDriver::Cgroupfs => Driver::Cgroupfs,
-        };
-    }
-    let config: serde_json::Value = status
-        .info
-        .get("config")
-        .and_then(|c| serde_json::from_str(c).ok())
-        .unwrap_or_default();
-    let systemd = config
-        .pointer("/containerd/runtimes/runc/options/SystemdCgroup")
-        .and_then(|v| v.as_bool());
-    if systemd == Some(true) {
-        Driver::Systemd
-    } else {
-        Driver::Cgroupfs
-    }
 }

@@ -37,6 +37,7 @@ impl Worker {
             cri: &self.shared.cri,
             recorder: &self.shared.recorder,
             records: &self.shared.pull_records,
+            node_credentials: &self.shared.node_credentials,
             pod,
             image_request,
             sources,

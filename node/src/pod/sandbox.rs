@@ -116,7 +116,7 @@ impl Worker {
             Ok(isolation) => isolation,
             Err(error) => return self.no_sandbox(pod, &error.to_string()),
         };
-        self.shared.cgroups.create_pod(pod);
+        self.shared.cgroups.create_pod(pod).await;
         self.shared.update_qos_cgroups();
         let config = self.sandbox_config(pod, attempt, &isolation);
         if let Err(error) = std::fs::create_dir_all(&config.log_directory) {

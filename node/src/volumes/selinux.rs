@@ -13,6 +13,11 @@ const ENFORCE: &str = "/sys/fs/selinux/enforce";
 
 /// The label of the pod's files; none where the kernel has no SELinux, the pod asks for nothing, or its containers differ.
 pub(super) fn label(pod: &Pod) -> Option<String> {
+    file_label(pod, &container_contexts()?)
+}
+
+/// The host's labels for containers; none where the kernel has no SELinux, or the policy for containers is not installed.
+pub(crate) fn container_contexts() -> Option<String> {
     if !Path::new(ENFORCE).exists() {
         return None;
     }
@@ -20,7 +25,7 @@ pub(super) fn label(pod: &Pod) -> Option<String> {
     let mut lines = configuration.lines();
     let policy = lines.find_map(|line| line.strip_prefix("SELINUXTYPE="))?;
     let contexts = format!("/etc/selinux/{}/contexts/lxc_contexts", policy.trim());
-    file_label(pod, &std::fs::read_to_string(contexts).ok()?)
+    std::fs::read_to_string(contexts).ok()
 }
 
 /// `contexts` is the host's file about containers, with a line `file = "USER:ROLE:TYPE:LEVEL"`.

@@ -23,13 +23,13 @@ pub fn of(role: &Role) -> Vec<(&'static str, IpAddr, u16)> {
     }
     if let Some(node) = role.node() {
         ports.extend([
-            ("kubelet-port", any, node.kubelet_port),
+            ("kubelet-port", any, node.kubelet.port),
             (
                 "healthz-port",
                 Ipv4Addr::LOCALHOST.into(),
-                node.healthz_port,
+                node.kubelet.healthz_port,
             ),
-            ("read-only-port", any, node.read_only_port),
+            ("read-only-port", any, node.kubelet.read_only_port),
             ("cadvisor-port", any, node.cadvisor_port),
             ("proxy-healthz-port", any, node.proxy_healthz_port),
         ]);

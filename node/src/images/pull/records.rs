@@ -30,7 +30,7 @@ struct PullSecret {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Access {
-    /// It was pulled without credentials.
+    /// It was pulled without credentials, or with the node's.
     All,
     Holders(Vec<PullSecret>),
 }
@@ -154,6 +154,13 @@ impl PullRecords {
             records: self,
             image,
         })
+    }
+
+    /// The image with this id was removed.
+    pub(crate) fn forget(&self, id: &str) {
+        let mut state = self.state.lock();
+        state.records.remove(id);
+        let _ = std::fs::remove_file(self.pulled.join(file_name(id)));
     }
 
     fn forget_pull(&self, state: &mut State, image: &str) {

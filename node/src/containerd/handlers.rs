@@ -1,0 +1,141 @@
+//! Runtime handlers: the runtimes that are installed, by the names that RuntimeClasses have for them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use node_io::find_program;
+use toml::{Table, Value};
+
+use super::ContainerdError;
+use super::config::{CRI_PLUGIN, path_value, table_at};
+
+pub(super) const DEFAULT: &str = "runc";
+/// The shim of all runtimes that have runc's command line.
+const RUNC_SHIM: &str = "io.containerd.runc.v2";
+const KATA_SHIM: &str = "io.containerd.kata.v2";
+const RUNTIMES: [&str; 4] = ["plugins", CRI_PLUGIN, "containerd", "runtimes"];
+pub(super) const SYSTEMD_CGROUP: &str = "SystemdCgroup";
+
+/// Name, program and containerd's `runtime_type`.
+const KNOWN: [(&str, &str, &str); 5] = [
+    (DEFAULT, "runc", RUNC_SHIM),
+    ("crun", "crun", RUNC_SHIM),
+    ("nvidia", "nvidia-container-runtime", RUNC_SHIM),
+    (
+        "runsc",
+        "containerd-shim-runsc-v1",
+        "io.containerd.runsc.v1",
+    ),
+    ("kata", "containerd-shim-kata-v2", KATA_SHIM),
+];
+
+#[derive(Debug, Clone)]
+pub(super) struct Handler {
+    name: &'static str,
+    program: PathBuf,
+    runtime_type: &'static str,
+}
+
+/// Those on the `PATH`, among which runc must be.
+pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
+    let handlers = found(find_program);
+    match handlers.iter().any(|handler| handler.name == DEFAULT) {
+        true => Ok(handlers),
+        false => Err(ContainerdError::NotInstalled {
+            program: "runc",
+            package: "runc",
+        }),
+    }
+}
+
+pub(super) fn found(find: impl Fn(&str) -> Option<PathBuf>) -> Vec<Handler> {
+    let one = |(name, program, runtime_type)| {
+        Some(Handler {
+            name,
+            program: find(program)?,
+            runtime_type,
+        })
+    };
+    KNOWN.into_iter().filter_map(one).collect()
+}
+
+/// The table `runtimes` of the configuration.
+pub(super) fn runtimes(handlers: &[Handler]) -> Table {
+    let mut runtimes = Table::new();
+    for handler in handlers {
+        let runtime = table_at(&mut runtimes, &[handler.name]);
+        runtime.insert("runtime_type".into(), handler.runtime_type.into());
+        match handler.runtime_type {
+            RUNC_SHIM => {
+                let options = table_at(runtime, &["options"]);
+                options.insert("BinaryName".into(), path_value(&handler.program));
+            }
+            // A privileged container would hand all of the host's disks to its virtual machine.
+            KATA_SHIM => {
+                runtime.insert("privileged_without_host_devices".into(), true.into());
+            }
+            _ => {}
+        }
+    }
+    runtimes
+}
+
+/// The handlers of a configuration, also those that drop-in files have added.
+pub(super) fn names(config: &mut Table) -> BTreeSet<String> {
+    table_at(config, &RUNTIMES).keys().cloned().collect()
+}
+
+/// Gives the node's cgroup driver to all handlers that have the option. False if one of them names the other driver.
+pub(super) fn set_cgroup_driver(config: &mut Table, systemd: bool) -> bool {
+    let mut all_agree = true;
+    for (_, runtime) in table_at(config, &RUNTIMES) {
+        if let Value::Table(runtime) = runtime
+            && runtime.get("runtime_type") == Some(&RUNC_SHIM.into())
+        {
+            let options = table_at(runtime, &["options"]);
+            let former = options.insert(SYSTEMD_CGROUP.into(), systemd.into());
+            all_agree &= former.is_none_or(|former| former == systemd.into());
+        }
+    }
+    all_agree
+}
+
+/// gVisor's shim takes the systemd driver only from a file of its own, which is written to `file`.
+pub(super) fn use_systemd_in_runsc(config: &mut Table, file: &Path) -> std::io::Result<()> {
+    const TEXT: &str = "[runsc_config]\nsystemd-cgroup = \"true\"\n";
+    let Some(Value::Table(runsc)) = table_at(config, &RUNTIMES).get_mut("runsc") else {
+        return Ok(());
+    };
+    let options = table_at(runsc, &["options"]);
+    options.insert("TypeUrl".into(), "io.containerd.runsc.v1.options".into());
+    options.insert("ConfigPath".into(), path_value(file));
+    super::write_if_changed(file, TEXT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn installed_runtimes_become_handlers() {
+        let all = found(|program| (program != "crun").then(|| format!("/bin/{program}").into()));
+        let mut config = Table::new();
+        *table_at(&mut config, &RUNTIMES) = runtimes(&all);
+        assert!(set_cgroup_driver(&mut config, true));
+        let expected = toml::toml! {
+            [runc]
+            runtime_type = "io.containerd.runc.v2"
+            options = { BinaryName = "/bin/runc", SystemdCgroup = true }
+            [nvidia]
+            runtime_type = "io.containerd.runc.v2"
+            options = { BinaryName = "/bin/nvidia-container-runtime", SystemdCgroup = true }
+            [runsc]
+            runtime_type = "io.containerd.runsc.v1"
+            [kata]
+            runtime_type = "io.containerd.kata.v2"
+            privileged_without_host_devices = true
+        };
+        assert_eq!(*table_at(&mut config, &RUNTIMES), expected);
+        assert!(!set_cgroup_driver(&mut config, false));
+    }
+}

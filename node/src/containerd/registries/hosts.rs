@@ -1,0 +1,155 @@
+//! The `hosts.toml` of each registry in `registries.yaml`: its mirrors in their order, and then the registry itself.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use toml::Value;
+
+use super::{File, Mirror, RegistryError, Tls, WILDCARD, api_host};
+
+/// The folder that containerd reads for registries without one of their own.
+const DEFAULT_FOLDER: &str = "_default";
+/// Where a registry's API is, unless an endpoint names another path.
+const API_PATH: &str = "/v2";
+
+/// By the name of their folder. Entries that are wrong are added to `problems`.
+pub(super) fn files(file: &File, problems: &mut Vec<RegistryError>) -> BTreeMap<String, String> {
+    let mut mirrors = BTreeMap::new();
+    for (host, config) in file.configs() {
+        if host != WILDCARD && !is_host(host) {
+            problems.push(RegistryError::Host("configs"));
+            continue;
+        }
+        problems.extend(config.tls.as_ref().and_then(|tls| check(host, tls).err()));
+        mirrors.insert(host, String::new());
+    }
+    for (host, mirror) in file.mirrors() {
+        match tables(file, host, mirror) {
+            Ok(text) if text.is_empty() => {}
+            Ok(text) => drop(mirrors.insert(host, text)),
+            Err(error) => problems.push(error),
+        }
+    }
+    let one = |(host, mirrors): (&str, String)| {
+        let folder = host.replace(WILDCARD, DEFAULT_FOLDER);
+        // containerd 1.6 ignores a file without the table `host`.
+        (folder, format!("{}\n[host]\n{mirrors}", tls(file, host)))
+    };
+    mirrors.into_iter().map(one).collect()
+}
+
+/// A name or an address, with an optional port.
+pub(super) fn is_host(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+    text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
+        && text.chars().all(is_allowed)
+        && url::Url::parse(&format!("https://{text}")).is_ok()
+}
+
+/// A table for each endpoint.
+fn tables(file: &File, host: &str, mirror: &Mirror) -> Result<String, RegistryError> {
+    if host != WILDCARD && !is_host(host) {
+        return Err(RegistryError::Host("mirrors"));
+    }
+    let prefix = prefix(mirror).ok_or_else(|| RegistryError::Rewrite(host.into()))?;
+    let (mut text, mut seen) = (String::new(), Vec::new());
+    for (index, endpoint) in mirror.endpoint.iter().flatten().enumerate() {
+        let parts = split(endpoint).ok_or_else(|| RegistryError::Endpoint(host.into(), index));
+        let (scheme, authority, path) = parts?;
+        let url = format!("{scheme}://{authority}{path}{prefix}");
+        if !seen.contains(&url) {
+            text += &format!(
+                "\n[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\noverride_path = true\n{}",
+                quoted(&url),
+                tls(file, authority)
+            );
+            seen.push(url);
+        }
+    }
+    Ok(text)
+}
+
+/// Scheme, host and path of an endpoint, completed as k3s does.
+fn split(endpoint: &str) -> Option<(&str, &str, &str)> {
+    let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let scheme = match scheme {
+        "" if is_plain_loopback(authority) => "http",
+        "" => "https",
+        "http" | "https" => scheme,
+        _ => return None,
+    };
+    let path = match path.trim_end_matches('/') {
+        "" => API_PATH,
+        path => path,
+    };
+    (is_host(authority) && is_path(path)).then_some((scheme, api_host(authority), path))
+}
+
+fn is_path(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._~/%".contains(c);
+    text.chars().all(is_allowed)
+}
+
+fn is_plain_loopback(authority: &str) -> bool {
+    authority.rsplit_once(':').is_some_and(|(host, port)| {
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        port != "443" && (host == "localhost" || address.is_ok_and(|a| a.is_loopback()))
+    })
+}
+
+/// What the rules put before each repository, with a slash in front. None if they do anything else, which no path can express.
+fn prefix(mirror: &Mirror) -> Option<String> {
+    let rules: Vec<_> = mirror.rewrite.iter().flatten().collect();
+    let [(pattern, replacement)] = rules[..] else {
+        return rules.is_empty().then(String::new);
+    };
+    let pattern = pattern.trim_start_matches('^').trim_end_matches('$');
+    let prefix = replacement.strip_suffix("/$1");
+    let prefix = prefix.or_else(|| replacement.strip_suffix("/${1}"))?;
+    (matches!(pattern, "(.*)" | "(.+)") && is_path(prefix)).then(|| format!("/{prefix}"))
+}
+
+/// The files are named to containerd in any case, so that a pull fails rather than goes without them.
+fn check(host: &str, tls: &Tls) -> Result<(), RegistryError> {
+    if named(&tls.key_file).is_some() && named(&tls.cert_file).is_none() {
+        return Err(RegistryError::KeyWithoutCertificate(host.into()));
+    }
+    let files = [&tls.ca_file, &tls.cert_file, &tls.key_file].map(named);
+    let is_wrong = |path: &&str| !path.starts_with('/') || !Path::new(path).is_file();
+    match files.into_iter().flatten().find(is_wrong) {
+        None => Ok(()),
+        Some(path) => Err(RegistryError::TlsFile {
+            host: host.into(),
+            path: path.into(),
+        }),
+    }
+}
+
+fn named(file: &Option<String>) -> Option<&str> {
+    file.as_deref().filter(|path| !path.is_empty())
+}
+
+/// The lines about TLS for a host.
+fn tls(file: &File, host: &str) -> String {
+    let mut text = String::new();
+    let Some(tls) = file.tls(host) else {
+        return text;
+    };
+    if let Some(ca) = named(&tls.ca_file) {
+        text += &format!("ca = [{}]\n", quoted(ca));
+    }
+    if let Some(certificate) = named(&tls.cert_file) {
+        let key = named(&tls.key_file).unwrap_or(certificate);
+        text += &format!("client = [[{}, {}]]\n", quoted(certificate), quoted(key));
+    }
+    if tls.insecure_skip_verify == Some(true) {
+        text += "skip_verify = true\n";
+    }
+    text
+}
+
+fn quoted(text: &str) -> Value {
+    text.into()
+}

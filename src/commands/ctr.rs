@@ -1,0 +1,38 @@
+//! `xebec ctr` and `xebec crictl`: the installed client, aimed at the node's containerd.
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cli::DATA_DIR;
+use crate::cli::install::ClientArgs;
+use crate::machine;
+use crate::service::Service;
+
+/// Becomes `client`, which `package` installs; returns only if it cannot.
+pub fn run(client: &str, package: &str, args: ClientArgs) -> Result<()> {
+    ensure!(
+        machine::is_root(),
+        "containerd's socket needs root: use sudo"
+    );
+    let program = node::find_program(client)
+        .with_context(|| format!("{client} is not installed: install the package {package}"))?;
+    let data_dir = match (args.data_dir, Service::configured().next()) {
+        (Some(named), _) => named,
+        (None, Some(service)) => service.data_dir()?,
+        (None, None) => PathBuf::from(DATA_DIR),
+    };
+    let environment = node::client_environment(&data_dir.join("agent")).with_context(|| {
+        format!(
+            "no containerd runs in {}: start the node, or name its --data-dir",
+            data_dir.display()
+        )
+    })?;
+    let error = Command::new(&program)
+        .args(args.arguments)
+        .envs(environment)
+        .exec();
+    Err(error).with_context(|| format!("cannot run {}", program.display()))
+}

@@ -1,0 +1,168 @@
+//! Pulls from Debian's docker-registry, which wants TLS and a password: as a mirror, by `config.json` and by a credential provider.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tests::{Certificates, Cluster, Process, contains, eventually, free_port, run};
+
+use super::{WAIT_TIMEOUT, create_pod, ctr, running, unpacked, until, write_script};
+
+const PASSWORD: &str = "open-sesame";
+/// bcrypt of the password.
+const HTPASSWD: &str = "me:$2b$04$XfuOF1AoQMmIOWtA/jnoAeJE0ar0onciaBHKEFvgSDPsoU4wK6Hnm";
+const EXAMPLE: &str = "docker.io/library/xebec-example:1";
+
+#[test]
+fn images_come_through_a_mirror_with_a_password() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (at, port) = (directory.path(), free_port()?);
+    let flags = write_node_files(at, port)?;
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let _registry = start_registry(at, port)?;
+    let cluster = Cluster::with_node_and(&flags)?;
+    let kubectl = cluster.kubectl()?;
+    move_example_to_registry(&cluster, at, port)?;
+
+    create_pod(&kubectl, "mirror", "registry.invalid/app:1", json!({}))?;
+    running(&kubectl, "mirror")?;
+    let requests = std::fs::read_to_string(at.join("registry.log"))?;
+    contains(&requests, "GET /v2/proxy/app/blobs/sha256:")?;
+    contains(
+        &ctr(&cluster, "snapshots --snapshotter native list")?,
+        "Active",
+    )?;
+
+    // Under this name registries.yaml has no password for it.
+    for name in ["file", "provider", "closed"] {
+        let image = format!("localhost:{port}/{name}:1");
+        create_pod(&kubectl, name, &image, json!({}))?;
+    }
+    running(&kubectl, "file")?;
+    running(&kubectl, "provider")?;
+    let events = || kubectl.run("events --for pod/closed");
+    until("the pull is refused", events, |events| {
+        events.contains("authorization failed")
+    })?;
+
+    let search = "find . -type f -perm -o=r ! -path '*/snapshots/*' ! -path '*/rootfs/*' -exec grep -l $0 {} +; \
+        grep -l $0 server.log agent/containerd/containerd.log";
+    let mut grep = Command::new("sh");
+    grep.args(["-c", search, PASSWORD])
+        .current_dir(cluster.data_dir());
+    let found = run(&mut grep, "")?.stdout;
+    ensure!(found.is_empty(), "the password is in {found}");
+    Ok(())
+}
+
+fn start_registry(at: &Path, port: u16) -> Result<Process> {
+    std::fs::write(at.join("htpasswd"), HTPASSWD)?;
+    let config = json!({
+        "version": "0.1",
+        "storage": {"filesystem": {"rootdirectory": at.join("storage")}},
+        "http": {"addr": format!("127.0.0.1:{port}"), "tls": {"certificate": at.join("server.crt"), "key": at.join("server.key")}},
+        "auth": {"htpasswd": {"realm": "test", "path": at.join("htpasswd")}},
+    });
+    std::fs::write(at.join("registry.yaml"), config.to_string())?;
+    let mut command = Command::new(unpacked("docker-registry")?);
+    command.arg("serve").arg(at.join("registry.yaml"));
+    Process::start(&mut command, &at.join("registry.log"))
+}
+
+/// Returns the flags that name them.
+fn write_node_files(at: &Path, port: u16) -> Result<Vec<String>> {
+    let ca = Certificates::write(at)?.path("ca.crt");
+    let registries = format!(
+        r#"
+mirrors:
+  registry.invalid:
+    endpoint: ["https://127.0.0.1:{port}"]
+    rewrite: {{"^(.*)": "proxy/$1"}}
+configs:
+  "127.0.0.1:{port}":
+    auth: {{username: me, password: {PASSWORD}}}
+    tls: {{ca_file: {ca}}}
+  "*":
+    tls: {{ca_file: {ca}}}
+"#
+    );
+    std::fs::write(at.join("registries.yaml"), registries)?;
+    let version = "credentialprovider.kubelet.k8s.io/v1";
+    let providers = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [
+        {"name": "plugin", "apiVersion": version, "matchImages": [format!("localhost:{port}/provider")], "defaultCacheDuration": "1h"}]});
+    std::fs::write(at.join("providers.yaml"), providers.to_string())?;
+    let response = json!({"apiVersion": version, "kind": "CredentialProviderResponse", "cacheKeyType": "Image",
+        "auth": {format!("localhost:{port}"): {"username": "me", "password": PASSWORD}}});
+    write_script(&at.join("plugin"), &format!("echo '{response}'"))?;
+    let at = at.display();
+    Ok(vec![
+        format!("--private-registry={at}/registries.yaml"),
+        format!("--image-credential-provider-config={at}/providers.yaml"),
+        format!("--image-credential-provider-bin-dir={at}"),
+        "--snapshotter=native".into(),
+    ])
+}
+
+/// Pushes the example's image, leaves the node without it, and gives the node its `config.json`.
+fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<()> {
+    let agent = cluster.data_dir().join("agent");
+    let record = || {
+        Ok(std::fs::read_to_string(
+            agent.join("containerd/root/xebec-imported.json"),
+        )?)
+    };
+    until("the example is imported", record, |record| {
+        record.contains(EXAMPLE)
+    })?;
+    std::fs::remove_file(agent.join("images/example.tar"))?;
+    // containerd 2 takes a CA only for a push of its client's own.
+    let is_local = ctr(cluster, "images push --help")?.contains("--local");
+    let local = if is_local { "--local" } else { "" };
+    for repository in ["proxy/app", "file", "provider", "closed"] {
+        let (ca, name) = (
+            at.join("ca.crt"),
+            format!("127.0.0.1:{port}/{repository}:1"),
+        );
+        let push = format!(
+            "images push {local} --user me:{PASSWORD} --tlscacert {} {name} {EXAMPLE}",
+            ca.display()
+        );
+        eventually("the image is pushed", WAIT_TIMEOUT, || ctr(cluster, &push))?;
+    }
+    let remove = || {
+        let images = ctr(cluster, "images list")?;
+        let rows = images
+            .lines()
+            .skip(1)
+            .map(|row| Vec::from_iter(row.split_whitespace()));
+        let rows: Vec<_> = rows.filter(|row| row.len() > 2).collect();
+        let pause = rows
+            .iter()
+            .find(|row| row[0].contains("pause"))
+            .map(|row| row[2]);
+        let names: Vec<_> = rows
+            .iter()
+            .filter(|row| Some(row[2]) != pause)
+            .map(|row| row[0])
+            .collect();
+        match names.is_empty() {
+            true => Ok("none".into()),
+            false => ctr(
+                cluster,
+                &format!("images remove --sync {}", names.join(" ")),
+            ),
+        }
+    };
+    until("only the pause image is left", remove, |left| {
+        left == "none"
+    })?;
+    let config = json!({"auths": {format!("localhost:{port}/file"): {"username": "me", "password": PASSWORD}}});
+    let path = agent.join("kubelet/config.json");
+    std::fs::create_dir_all(agent.join("kubelet"))?;
+    std::fs::write(&path, config.to_string())?;
+    Ok(std::fs::set_permissions(
+        path,
+        std::os::unix::fs::PermissionsExt::from_mode(0o600),
+    )?)
+}
