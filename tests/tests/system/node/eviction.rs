@@ -64,65 +64,79 @@ fn pods_are_evicted_for_their_limits_for_a_critical_pod_and_for_memory() -> Resu
         ensure!(["300Mi", "307200Ki"].contains(&found.as_str()), "{found}");
         Ok(())
     })?;
+    limits_and_preemption(&kubectl)?;
+    memory(&kubectl)?;
+    system_containers(&kubectl)
+}
 
-    let (none, write) = (|| json!({}), "head -c 10000000 /dev/zero >");
+fn none() -> Value {
+    json!({})
+}
+
+fn limits_and_preemption(kubectl: &Kubectl) -> Result<()> {
+    let write = "head -c 10000000 /dev/zero >";
     let asks = || json!({"requests": {"memory": "200Mi"}});
     let limit = json!({"limits": {"ephemeral-storage": "5Mi"}});
-    start(&kubectl, "idle", "true", none(), none())?;
-    start(&kubectl, "large", "true", asks(), none())?;
+    start(kubectl, "idle", "true", none(), none())?;
+    start(kubectl, "large", "true", asks(), none())?;
     start(
-        &kubectl,
+        kubectl,
         "volume",
         &format!("{write}/scratch/file"),
         none(),
         none(),
     )?;
-    start(&kubectl, "layer", &format!("{write}/file"), limit, none())?;
-    has_status(&kubectl, "large", &["Running/"])?;
+    start(kubectl, "layer", &format!("{write}/file"), limit, none())?;
+    has_status(kubectl, "large", &["Running/"])?;
     let critical = json!({"priorityClassName": "system-node-critical"});
-    start(&kubectl, "critical", "true", asks(), critical)?;
+    start(kubectl, "critical", "true", asks(), critical)?;
     has_status(
-        &kubectl,
+        kubectl,
         "large",
         &["Failed/Preempting/", "TerminationByKubelet"],
     )?;
-    has_status(&kubectl, "critical", &["Running/"])?;
+    has_status(kubectl, "critical", &["Running/"])?;
     has_status(
-        &kubectl,
+        kubectl,
         "volume",
         &["Failed/Evicted/Usage of EmptyDir volume"],
     )?;
     has_status(
-        &kubectl,
+        kubectl,
         "layer",
         &["Failed/Evicted/Pod ephemeral local storage"],
     )?;
+    Ok(())
+}
 
+fn memory(kubectl: &Kubectl) -> Result<()> {
     // Past the threshold, and short of the limit at which the kernel would act. A pipe that nobody reads keeps the buffer.
     let allocate = "dd if=/dev/zero bs=330M count=1 | sleep 3600";
-    start(&kubectl, "hog", allocate, none(), none())?;
+    start(kubectl, "hog", allocate, none(), none())?;
     let low = "Failed/Evicted/The node was low on resource: memory. Threshold quantity: 100Mi";
-    has_status(&kubectl, "hog", &[low, "TerminationByKubelet"])?;
+    has_status(kubectl, "hog", &[low, "TerminationByKubelet"])?;
     let conditions = "get node master -o jsonpath={.status.conditions..reason}";
     shows(
-        &kubectl,
+        kubectl,
         conditions,
         &["KubeletHasInsufficientMemory", "KubeletReady"],
     )?;
     let events = "get events --field-selector=involvedObject.name=hog,reason=Evicted -o json";
-    shows(&kubectl, events, &[r#""starved_resource": "memory""#])?;
+    shows(kubectl, events, &[r#""starved_resource": "memory""#])?;
     let metrics = [
         r#"kubelet_evictions{eviction_signal="allocatableMemory.available"} 1"#,
         r#"kubelet_evictions{eviction_signal="emptydirfs.limit"} 1"#,
         r#"kubelet_preemptions{preemption_signal="memory"} 1"#,
     ];
     shows(
-        &kubectl,
+        kubectl,
         "get --raw /api/v1/nodes/master/proxy/metrics",
         &metrics,
     )?;
-    has_status(&kubectl, "idle", &["Running/"])?;
+    has_status(kubectl, "idle", &["Running/"])
+}
 
+fn system_containers(kubectl: &Kubectl) -> Result<()> {
     let summary = kubectl.run("get --raw /api/v1/nodes/master/proxy/stats/summary")?;
     let summary: Value = serde_json::from_str(&summary)?;
     for (index, name) in ["kubelet", "runtime", "pods"].into_iter().enumerate() {
