@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use admission::run_quota_controller;
 use api_client::{Backend, Client, Informers, ObjectReader, User};
@@ -24,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 use crate::control_plane::superuser;
 use crate::endpoints::LivingMasters;
 use crate::{component_leases, endpoints};
+
+const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 
 /// The fence of the term that this process leads in; none while it does not lead.
 pub type Leadership = watch::Receiver<Option<Bytes>>;
@@ -78,6 +81,9 @@ impl Leader {
     }
 
     async fn lead(&self, options: Options, fence: Option<Bytes>, term: &CancellationToken) {
+        if term.run_until_cancelled(self.catch_up()).await.is_none() {
+            return;
+        }
         tracing::info!("leading: starting scheduler and controllers");
         let backend = &self.backend;
         let informers = Informers::new(backend.clone());
@@ -136,6 +142,15 @@ impl Leader {
         );
         informers.stop();
         tracing::info!("no longer leading: scheduler and controllers have stopped");
+    }
+
+    /// Waits until the watch caches, from which informers start, hold all that earlier leaders wrote. The scheduler would
+    /// otherwise give away again the devices and the room on nodes that its predecessor has just given away.
+    async fn catch_up(&self) {
+        while let Err(status) = self.reader.get_latest("", "namespaces", "", "").await {
+            tracing::debug!(%status, "waiting for the watch caches before leading");
+            tokio::time::sleep(CATCH_UP_RETRY).await;
+        }
     }
 
     /// Supervises a task that is dropped at the end of the term.

@@ -18,8 +18,9 @@ pub use interfaces::{
     ObjectInterfaces, Operation, OperationOptions, ResourceMapping,
 };
 pub use metrics::AdmissionMetrics;
-#[doc(hidden)]
-pub use plugins::resource_quota;
+pub use plugins::is_forbidden_node_label;
 pub use plugins::{AdmissionContext, DefaultTolerations, admission_plugins, run_quota_controller};
+#[doc(hidden)]
+pub use plugins::{pod_api_reference, resource_quota};
 pub use recorder::{AuditLevel, RequestRecorder};
 pub use webhook::{WebhookServer, WebhookServers};

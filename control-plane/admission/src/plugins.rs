@@ -45,6 +45,8 @@ use crate::metrics::AdmissionMetrics;
 use crate::webhook::WebhookServers;
 
 pub use default_tolerations::DefaultTolerations;
+pub use node_restriction::is_forbidden_node_label;
+pub use node_restriction::mirror_pod::api_reference as pod_api_reference;
 pub use resource_quota::run_quota_controller;
 
 /// What plugins are made from.

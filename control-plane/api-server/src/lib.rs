@@ -41,6 +41,7 @@ mod testing;
 
 pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, PolicyError};
+pub use endpoints::yaml::{YamlError, parse as parse_yaml};
 pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
 pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use server::config::{Config, Inside, Security};

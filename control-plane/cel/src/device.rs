@@ -2,9 +2,17 @@
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/cel`.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_machinery::Quantity;
+
 use crate::environment::Environment;
+use crate::error::Error;
+use crate::functions::Semver;
 use crate::schema::{Schema, Shape};
 use crate::types::{LibraryType, Type};
+use crate::value::{Key, Library, Map, OwnedMap, Value};
 
 const DOMAIN_BYTES: i64 = 63;
 const IDENTIFIER_BYTES: i64 = 32;
@@ -28,6 +36,64 @@ impl Environment<'_> {
             .with_sizes(&Part::Device)
             .with_bindings()
     }
+}
+
+/// An attribute or a capacity of a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeviceValue<'v> {
+    Bool(bool),
+    Int(i64),
+    String(&'v str),
+    Version(&'v str),
+    Quantity(Quantity),
+}
+
+/// The value of the variable `device`. Names without a domain are in the driver's.
+///
+/// # Errors
+/// A version is malformed.
+pub fn device_value<'v>(
+    driver: &'v str,
+    allow_multiple_allocations: bool,
+    attributes: &[(&str, DeviceValue<'v>)],
+    capacity: &[(&str, DeviceValue<'v>)],
+) -> Result<Value<'v>, Error> {
+    let fields = [
+        ("driver", Value::text(driver)),
+        (
+            "allowMultipleAllocations",
+            Value::Bool(allow_multiple_allocations),
+        ),
+        ("attributes", by_domain(driver, attributes)?),
+        ("capacity", by_domain(driver, capacity)?),
+    ];
+    let fields = fields.map(|(name, value)| (Key::String(name.into()), value));
+    Ok(Value::Map(OwnedMap::from(fields).into()))
+}
+
+/// A domain of which the device has nothing is an empty map.
+fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Value<'v>, Error> {
+    let mut domains = BTreeMap::<&str, OwnedMap<'v>>::new();
+    for (name, value) in values {
+        let value = match *value {
+            DeviceValue::Bool(value) => Value::Bool(value),
+            DeviceValue::Int(value) => Value::Int(value),
+            DeviceValue::String(text) => Value::text(text),
+            DeviceValue::Version(text) => {
+                let version =
+                    Semver::parse(text).map_err(|why| format!("attribute {name}: {why}"))?;
+                Value::Library(Library::Semver(Arc::new(version)))
+            }
+            DeviceValue::Quantity(amount) => Value::Library(Library::Quantity(Arc::new(amount))),
+        };
+        let (domain, id) = name.split_once('/').unwrap_or((driver, name));
+        let entries = domains.entry(domain).or_default();
+        entries.insert(Key::String(id.into()), value);
+    }
+    let domains = domains.into_iter();
+    let domains = domains.map(|(name, map)| (Key::String(name.into()), Value::Map(map.into())));
+    let empty = Value::Map(OwnedMap::new().into());
+    Ok(Value::Map(Map::with_default(domains.collect(), empty)))
 }
 
 /// A part of a device. Only sizes are asked of it.
@@ -95,7 +161,14 @@ mod tests {
 
     #[test]
     fn devices_are_chosen() {
-        let device = serde_json::json!({"device": {"driver": "d", "attributes": {"gpu": {"model": "x", "cores": 4}}}});
+        let attributes = [
+            ("gpu/model", DeviceValue::String("x")),
+            ("gpu/cores", DeviceValue::Int(4)),
+            ("firmware", DeviceValue::Version("1.10.0")),
+        ];
+        let memory = DeviceValue::Quantity(Quantity::parse("2Gi").expect("a quantity"));
+        let device =
+            device_value("d", false, &attributes, &[("memory", memory)]).expect("a device");
         for (expression, expected) in [
             ("device.attributes['gpu'].model == 'x'", true),
             (
@@ -103,6 +176,21 @@ mod tests {
                 false,
             ),
             ("cel.bind(a, 1, cel.bind(b, a + 1, a + b)) == 3", true),
+            (
+                "device.attributes['d'].firmware.isGreaterThan(semver('1.9.0'))",
+                true,
+            ),
+            (
+                "device.capacity.d.memory.compareTo(quantity('1Gi')) > 0",
+                true,
+            ),
+            ("has(device.attributes['other'].model)", false),
+            ("device.attributes['other'].?model.orValue('') == ''", true),
+            ("'other' in device.attributes", false),
+            (
+                "device.allowMultipleAllocations || device.driver != 'd'",
+                false,
+            ),
         ] {
             let environment = Environment::device();
             let checked = environment.check(expression).expect("is right");
@@ -112,7 +200,7 @@ mod tests {
                 checked.cost()
             );
             let program = checked.program().expect("has a program");
-            let activation = Activation::new().json("device", &device["device"], None);
+            let activation = Activation::new().value("device", device.clone());
             let result = program.evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT));
             assert_eq!(
                 result.expect("evaluates").as_bool(),

@@ -54,6 +54,7 @@ pub use activation::{
 pub use admission::AdmissionVariables;
 pub use authorization::{AccessRequest, Authorizer, Decision, ResourceTarget, Target};
 pub use checker::Checked;
+pub use device::{DeviceValue, device_value};
 pub use environment::Environment;
 pub use error::{Error, ErrorKind};
 pub use estimate::Range;

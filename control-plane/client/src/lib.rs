@@ -4,12 +4,14 @@
 //! (authorization, admission, validation), only without HTTP. This crate holds the boundary ([`Backend`]), typed calls
 //! over it ([`Client`]), shared informers ([`Informer`]), the work queue ([`WorkQueue`]) and the event recorder
 //! ([`EventRecorder`]). What several of these parts must decide alike stands here too, pure:
-//! [`storage`] (which volume suits which claim). It does not know the API server's code, the store, or any controller.
+//! [`storage`] (which volume suits which claim) and [`devices`] (which ResourceClaims a pod uses). It does not know the API
+//! server's code, the store, or any controller.
 //!
 //! Upstream: `staging/src/k8s.io/client-go`.
 
 mod backend;
 mod client;
+pub mod devices;
 mod events;
 #[doc(hidden)]
 pub mod fake;

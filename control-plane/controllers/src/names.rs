@@ -83,6 +83,8 @@ const NAMES: &[(&str, &str)] = &[
         "root-ca-certificate-publisher-controller",
         "root-ca-cert-publisher",
     ),
+    // Only Xebec has it.
+    ("runtimeclass-controller", ""),
     ("selinux-warning-controller", ""),
     (
         "service-ca-certificate-publisher-controller",

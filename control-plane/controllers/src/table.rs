@@ -191,6 +191,24 @@ pub(crate) const ROWS: &[Row] = &[
         crate::volumes::ephemeral::start,
     ),
     row(
+        "resourceclaim-controller",
+        "resource-claim-controller",
+        10,
+        crate::devices::pod_claims::start,
+    ),
+    row(
+        "resourceclaim-controller",
+        "resource-claim-controller",
+        10,
+        crate::devices::release::start,
+    ),
+    row(
+        "device-taint-eviction-controller",
+        "device-taint-eviction-controller",
+        4,
+        crate::devices::taint_eviction::start,
+    ),
+    row(
         "service-cidr-controller",
         "service-cidrs-controller",
         1,
@@ -209,6 +227,12 @@ pub(crate) const ROWS: &[Row] = &[
         crate::load_balancer::start,
     ),
     row("ttl-controller", "ttl-controller", 2, crate::ttl::start),
+    row(
+        "runtimeclass-controller",
+        "runtimeclass-controller",
+        1,
+        crate::runtime_class::start,
+    ),
     row(
         "persistentvolume-attach-detach-controller",
         "attachdetach-controller",

@@ -1,13 +1,16 @@
 //! Taint eviction: deletes pods from nodes whose NoExecute taints they do not tolerate, or no longer.
 //!
 //! The time that a pod may stay is counted from when the taint was added (or the pod was made), both of which are in the
-//! cluster's state: a new leader goes on counting where the old one stopped.
+//! cluster's state: a new leader goes on counting where the old one stopped. Time that ran out while the cluster was off evicts
+//! nothing before the nodes could boot.
 //!
 //! Upstream: `pkg/controller/tainteviction`.
 
 use std::sync::Arc;
 
-use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found};
+use api_client::{
+    Change, Client, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found,
+};
 use async_trait::async_trait;
 use corev1_helpers::{pod_tolerates, toleration_seconds};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
@@ -47,6 +50,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         }
     });
     Arc::new(TaintEviction {
+        started: context.now(),
         context: context.clone(),
         queue: queue.clone(),
         pods,
@@ -58,7 +62,16 @@ fn has_no_execute(node: &Node) -> bool {
     taints(node).iter().any(|taint| taint.effect == "NoExecute")
 }
 
+/// A time that passed well before this leader began passed without any leader: its nodes get five minutes to come back.
+fn after_outage(at: Timestamp, started: Timestamp) -> Timestamp {
+    match at < started - SignedDuration::from_secs(30) {
+        true => started + SignedDuration::from_mins(5),
+        false => at,
+    }
+}
+
 struct TaintEviction {
+    started: Timestamp,
     context: Context,
     queue: Queue,
     pods: Informer<Pod>,
@@ -79,7 +92,8 @@ impl Controller for TaintEviction {
             return Ok(());
         };
         let now = self.context.now();
-        match eviction_time(&pod, taints(&node), now) {
+        let at = eviction_time(&pod, taints(&node), now);
+        match at.map(|at| after_outage(at, self.started)) {
             None => Ok(()),
             Some(at) if at > now => {
                 self.queue.add_after(key.clone(), until(now, at));
@@ -100,29 +114,30 @@ impl TaintEviction {
             "DeletionByTaintManager",
             "Taint manager: deleting due to NoExecute taint",
         );
-        let patch = Patch::Strategic(disruption_target(pod, reason, now));
-        match self
-            .context
-            .client
-            .patch::<Pod>(key.namespace(), &key.name, "status", &patch)
-            .await
-        {
-            Err(status) if is_not_found(&status) => return Ok(()),
-            result => result?,
-        };
-        let options = DeleteOptions {
-            uid: pod.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
-        match self
-            .context
-            .client
-            .delete::<Pod>(key.namespace(), &key.name, &options)
-            .await
-        {
-            Err(status) if !is_not_found(&status) => Err(status.into()),
-            _ => Ok(()),
-        }
+        delete_disrupted(&self.context.client, pod, reason, now).await
+    }
+}
+
+/// Says in the pod's status why it goes, and deletes it.
+pub(crate) async fn delete_disrupted(
+    client: &Client,
+    pod: &Pod,
+    reason: (&str, &str),
+    now: Timestamp,
+) -> Outcome {
+    let (namespace, name) = (Some(pod.namespace()), pod.name());
+    let patch = Patch::Strategic(disruption_target(pod, reason, now));
+    match client.patch::<Pod>(namespace, name, "status", &patch).await {
+        Err(status) if is_not_found(&status) => return Ok(()),
+        result => result?,
+    };
+    let options = DeleteOptions {
+        uid: pod.metadata.uid.clone(),
+        ..DeleteOptions::default()
+    };
+    match client.delete::<Pod>(namespace, name, &options).await {
+        Err(status) if !is_not_found(&status) => Err(status.into()),
+        _ => Ok(()),
     }
 }
 
@@ -159,6 +174,13 @@ pub(crate) fn eviction_time(pod: &Pod, taints: &[Taint], now: Timestamp) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_that_was_off_lets_its_nodes_boot() {
+        let at = |second| Timestamp::from_second(second).expect("a time");
+        let found = [0, 990, 1100].map(|due| after_outage(at(due), at(1000)));
+        assert_eq!(found, [1300, 990, 1100].map(at));
+    }
 
     #[test]
     fn pods_stay_as_long_as_they_tolerate() {

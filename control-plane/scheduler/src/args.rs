@@ -20,6 +20,7 @@ pub struct Args {
     pub pod_affinity: PodAffinityArgs,
     pub preemption: PreemptionArgs,
     pub volume_binding: VolumeBindingArgs,
+    pub dynamic_resources: DynamicResourcesArgs,
 }
 
 /// NodeAffinity.
@@ -82,6 +83,15 @@ pub struct VolumeBindingArgs {
     pub bind_timeout: Duration,
 }
 
+/// DynamicResources.
+#[derive(Clone, Debug)]
+pub struct DynamicResourcesArgs {
+    /// Limits the search for one pod's devices; zero does not.
+    pub filter_timeout: Duration,
+    /// How long a driver may take to attach a device with binding conditions.
+    pub binding_timeout: Duration,
+}
+
 impl Default for Args {
     fn default() -> Self {
         let scored = vec![(ResourceName::Cpu, 1), (ResourceName::Memory, 1)];
@@ -111,6 +121,10 @@ impl Default for Args {
             },
             volume_binding: VolumeBindingArgs {
                 bind_timeout: Duration::from_secs(600),
+            },
+            dynamic_resources: DynamicResourcesArgs {
+                filter_timeout: Duration::from_secs(10),
+                binding_timeout: Duration::from_secs(600),
             },
         }
     }

@@ -126,7 +126,9 @@ impl Shared {
                 let info = Arc::new(PodInfo::new(now.clone()));
                 state.cluster.add_pod(info, node);
             }
-            ClusterEvents::POD_DELETED.or(ClusterEvents::STORAGE)
+            ClusterEvents::POD_DELETED
+                .or(ClusterEvents::STORAGE)
+                .or(ClusterEvents::DEVICES)
         });
     }
 

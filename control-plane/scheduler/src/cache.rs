@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::affinity::{Scope, Term, WeightedTerm};
 use crate::cluster_events::ClusterEvents;
+use crate::devices::Devices;
 use crate::images::Images;
 use crate::indexes::{Group, Indexes};
 use crate::namespaces::Namespaces;
@@ -47,6 +48,7 @@ pub struct Cluster {
     pub namespaces: Namespaces,
     pub workloads: Workloads,
     pub storage: Storage,
+    pub devices: Devices,
     pub nominated: Nominator,
     pub budgets: Budgets,
     pub priorities: Priorities,
@@ -96,6 +98,12 @@ impl Cluster {
         Some(pod)
     }
 
+    /// Whether another pod of that name is counted on a node.
+    pub fn has_successor(&self, pod: &PodInfo) -> bool {
+        self.counted(&pod.key)
+            .is_some_and(|other| other.uid != pod.uid)
+    }
+
     /// The node on which the pod is counted, if that exists.
     pub fn node_of(&self, key: &ObjectKey) -> Option<&NodeInfo> {
         let (_, node) = self.placed.get(&key.namespace)?.get(&key.name)?;
@@ -105,6 +113,14 @@ impl Cluster {
     /// Another number after each change of a node or its pods.
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// Something has changed on which the cached results for every node depend.
+    pub fn invalidate_nodes(&mut self) {
+        self.version += 1;
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.version = self.version);
     }
 
     /// The domains of a label.

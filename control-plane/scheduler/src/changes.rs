@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api_client::{Change, ObjectKey};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, PodResourceClaimStatus};
 use tokio::time::Instant;
 
 use crate::cluster_events::ClusterEvents;
@@ -50,6 +50,11 @@ fn nominated_node(pod: &Pod) -> Option<&str> {
     let status = pod.status.as_ref()?;
     let name = status.nominated_node_name.as_deref();
     name.filter(|n| !n.is_empty())
+}
+
+/// The ResourceClaims that were made for the pod from templates.
+fn generated_claims(pod: &Pod) -> Option<&[PodResourceClaimStatus]> {
+    pod.status.as_ref()?.resource_claim_statuses.as_deref()
 }
 
 /// Whether the pod's nomination ends: it is assigned elsewhere, or nominated for another node.
@@ -198,8 +203,11 @@ impl Shared {
             (Some(_), None) => state.cluster.nominated.remove(&info.key),
             (None, None) => false,
         };
-        let only_status = old
-            .is_some_and(|old| old.spec == new.spec && old.metadata.labels == new.metadata.labels);
+        let only_status = old.is_some_and(|old| {
+            old.spec == new.spec
+                && old.metadata.labels == new.metadata.labels
+                && generated_claims(old) == generated_claims(new)
+        });
         if only_status {
             let waits = state.queue.refresh(info.clone());
             if !(displaced && waits) {

@@ -28,6 +28,8 @@ impl ClusterEvents {
     pub const NAMESPACE: Self = Self(1 << 8);
     /// A volume was detached from a node.
     pub const DETACHED: Self = Self(1 << 9);
+    /// Devices were freed, or a ResourceSlice, a DeviceClass or one of the pod's ResourceClaims changed.
+    pub const DEVICES: Self = Self(1 << 10);
 
     pub const fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)

@@ -20,7 +20,7 @@ pub struct Failure {
     pub error: FitError,
     /// The nominated node; an empty name clears the nomination.
     pub nominated: Option<String>,
-    /// Evicts the victims.
+    /// Evicts the victims, or deallocates a claim.
     pub task: Option<Task>,
 }
 
@@ -65,6 +65,11 @@ pub fn schedule(
         None => equivalence_cache.class(cycle.pod, &profile.args),
     };
     let (feasible, examined) = feasible_nodes(cycle, profile, &filters, class, start);
+    if let Some(error) = filters.error() {
+        let mut failure = Box::<Failure>::default();
+        failure.error.aborted = Some(error.into());
+        return Err(failure);
+    }
     if feasible.is_empty() {
         let is_simple = filters.are_local() && cycle.cluster.nominated.is_empty();
         if let Some(error) = class.fit_error(cycle.cluster).filter(|_| is_simple) {
@@ -189,7 +194,7 @@ fn explain<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &mut Diagnosi
     }
 }
 
-/// No node took the pod: PostFilter plugins may preempt others.
+/// No node took the pod: PostFilter plugins may deallocate its claims, or preempt others.
 fn run_post_filters<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
@@ -203,10 +208,14 @@ fn run_post_filters<'a>(
     });
     for row in &profile.post_filters {
         let result = (row.run)(cycle, filters, diagnosis);
-        failure.error.post_filter = result.message;
+        let message = &mut failure.error.post_filter;
+        if !message.is_empty() && !result.message.is_empty() {
+            message.push_str(", ");
+        }
+        message.push_str(&result.message);
         failure.nominated = result.nominated;
         failure.task = result.task;
-        if failure.nominated.as_ref().is_some_and(|n| !n.is_empty()) {
+        if failure.task.is_some() {
             break;
         }
     }

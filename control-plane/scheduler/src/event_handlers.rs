@@ -10,13 +10,14 @@ use futures::future::BoxFuture;
 use crate::cache::Cluster;
 use crate::cluster_events::ClusterEvents;
 use crate::scheduler::Shared;
-use crate::{namespaces, preemption, storage, workloads};
+use crate::{devices, namespaces, preemption, storage, workloads};
 
 /// What is watched. Nothing is scheduled before all of it has synced.
 static WATCHED: &[fn(&mut EventHandlers)] = &[
     namespaces::watch,
     workloads::watch,
     storage::watch,
+    devices::watch,
     preemption::watch,
 ];
 

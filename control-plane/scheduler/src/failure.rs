@@ -34,7 +34,11 @@ impl Shared {
         }
         let message = error.to_string();
         tracing::debug!(pod = %pod.key, unschedulable_plugins = ?error.unschedulable_plugins, "pod is unschedulable: {message}");
-        self.record_failure(&pod, "Unschedulable", message, nominated.as_deref())
+        let reason = match error.aborted {
+            Some(_) => "SchedulerError",
+            None => "Unschedulable",
+        };
+        self.record_failure(&pod, reason, message, nominated.as_deref())
             .await;
         drop(permit);
         let Some(task) = task else {
@@ -42,9 +46,9 @@ impl Shared {
         };
         let run = task(self.handle_for(&pod).clone());
         if let Some(Err(error)) = self.term.run_until_cancelled(run).await {
-            tracing::warn!(pod = %pod.key, "preemption failed: {error}");
-            // No deletion event will come: those that wait for one try again.
-            self.change(|_| ClusterEvents::POD_DELETED);
+            tracing::warn!(pod = %pod.key, "PostFilter plugin failed: {error}");
+            // No event will come: those that wait for one try again.
+            self.change(|_| ClusterEvents::POD_DELETED.or(ClusterEvents::DEVICES));
         }
     }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster_events::ClusterEvents;
-use crate::framework::{Cycle, Filter, NodeFilter, Rejection};
+use crate::framework::{Abort, Cycle, Filter, NodeFilter, Rejection};
 use crate::node_info::NodeInfo;
 use crate::plugins::LOCAL;
 use crate::pod_info::PodInfo;
@@ -22,6 +22,7 @@ pub struct Filters<'a> {
     pub only: Option<BTreeSet<String>>,
     /// The filters that narrowed the nodes.
     pub narrowed_by: BTreeSet<&'static str>,
+    aborts: Vec<(&'static str, Abort)>,
 }
 
 /// One filter's rejection of one node, or of all.
@@ -45,6 +46,9 @@ impl<'a> Filters<'a> {
                     None => names,
                 });
             }
+            filters
+                .aborts
+                .extend(result.abort.map(|abort| (by.name, abort)));
             let Some(check) = result.check else {
                 continue;
             };
@@ -54,6 +58,17 @@ impl<'a> Filters<'a> {
             }
         }
         Ok(filters)
+    }
+
+    /// The error of a filter that could not look at a node.
+    pub fn error(&self) -> Option<String> {
+        let mut aborts = self.aborts.iter();
+        aborts.find_map(|(name, abort)| {
+            Some(format!(
+                "running \"{name}\" filter plugin: {}",
+                abort.get()?
+            ))
+        })
     }
 
     /// The first filter that rejects the node; none if the pod fits. The node may be a trial copy.

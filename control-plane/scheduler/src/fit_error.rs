@@ -15,10 +15,12 @@ use crate::pod_info::PodInfo;
 pub struct FitError {
     pub nodes: usize,
     /// Why the pod was rejected as a whole; no node was looked at.
-    pub whole: Option<String>,
+    pub whole: Option<Box<str>>,
+    /// A filter's error, which ended the search: the whole message.
+    pub aborted: Option<Box<str>>,
     /// How many nodes gave each reason.
     pub reasons: BTreeMap<Reason, usize>,
-    /// The result of preemption.
+    /// The result of preemption and deallocation.
     pub post_filter: String,
     /// The filters that rejected.
     pub unschedulable_plugins: BTreeSet<&'static str>,
@@ -41,7 +43,8 @@ impl FitError {
         }
         Self {
             nodes: diagnosis.total,
-            whole,
+            whole: whole.map(Into::into),
+            aborted: None,
             reasons,
             post_filter: String::new(),
             unschedulable_plugins: diagnosis.by.clone(),
@@ -66,6 +69,9 @@ impl FitError {
 
 impl std::fmt::Display for FitError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(error) = &self.aborted {
+            return f.write_str(error);
+        }
         if self.nodes == 0 {
             return f.write_str("no nodes available to schedule pods");
         }

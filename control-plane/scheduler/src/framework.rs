@@ -7,7 +7,9 @@
 //! Upstream: `pkg/scheduler/framework`.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use api_client::{Client, EventRecorder, Informers, ObjectKey};
@@ -68,11 +70,15 @@ pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> Result<(), Rejection> + 'a>;
 /// Gives one node a raw score.
 pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 
+/// Where a filter puts an error that ends the pod's scheduling cycle: upstream's `Error`.
+pub type Abort = Rc<OnceCell<String>>;
+
 /// What a filter returns once it knows the pod.
 pub struct PreFilterResult<'a> {
     /// Where given, no other nodes than these can take the pod.
     pub only: Option<BTreeSet<String>>,
     pub check: Option<NodeFilter<'a>>,
+    pub abort: Option<Abort>,
 }
 
 impl<'a> PreFilterResult<'a> {
@@ -81,13 +87,14 @@ impl<'a> PreFilterResult<'a> {
         Self {
             only: None,
             check: None,
+            abort: None,
         }
     }
 
     pub fn each(check: impl Fn(&NodeInfo) -> Result<(), Rejection> + 'a) -> Self {
         Self {
-            only: None,
             check: Some(Box::new(check)),
+            ..Self::skip()
         }
     }
 
@@ -100,6 +107,14 @@ impl<'a> PreFilterResult<'a> {
             ..Self::each(check)
         }
     }
+}
+
+/// One row of the table of gates. A pod that one holds back waits without a condition or an event.
+pub struct PreEnqueue {
+    pub name: &'static str,
+    /// After which it may admit the pod, besides changes of the pod.
+    pub events: ClusterEvents,
+    pub admits: fn(&Cluster, &PodInfo) -> bool,
 }
 
 /// One row of the table of filters.
@@ -152,13 +167,19 @@ pub type Task = Box<dyn FnOnce(Handle) -> BoxFuture<'static, Result<(), TaskErro
 pub enum TaskError {
     #[error("failed to evict pod {pod}: {}", .status.message)]
     Eviction { pod: ObjectKey, status: Box<Status> },
+    #[error("failed to deallocate claim {claim}: {}", .status.message)]
+    Deallocation {
+        claim: ObjectKey,
+        status: Box<Status>,
+    },
     /// In upstream's words, which users see in the pod's events.
     #[error("{0}")]
     PreBind(String),
 }
 
 /// Records a pod on a node, and says what is to be done before the pod is bound.
-pub type Reservation = fn(&mut Cluster, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
+pub type Reservation =
+    fn(&mut Cluster, &Args, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
 
 /// One row of the table of reservations.
 pub struct Reserve {
@@ -166,11 +187,12 @@ pub struct Reserve {
     /// Records that the pod, just counted on the node, will be bound there. The task, if any, is awaited before the
     /// binding is written; when it fails, the pod is not bound.
     pub reserve: Reservation,
-    /// The pod will not be bound there after all. Also called where `reserve` has rejected, or was not asked.
+    /// The pod will not be bound there after all. Also called where `reserve` has rejected, or was not asked,
+    /// and where another pod of that name has come since.
     pub unreserve: fn(&mut Cluster, &PodInfo, &str),
 }
 
-/// The result of preemption.
+/// The result of preemption or deallocation.
 #[derive(Default)]
 pub struct PostFilterResult {
     /// Follows the reasons in the message that users see; may be empty.
@@ -180,7 +202,7 @@ pub struct PostFilterResult {
     pub task: Option<Task>,
 }
 
-/// One row of the table of post filters: the first that nominates a node ends the search.
+/// One row of the table of post filters: the first that has something to do ends the search.
 pub struct PostFilter {
     pub name: &'static str,
     pub run: for<'a> fn(Cycle<'a>, &Filters<'a>, &Diagnosis<'a>) -> PostFilterResult,

@@ -20,6 +20,7 @@ mod changes;
 mod cluster_events;
 mod configuration;
 mod decision;
+mod devices;
 mod equivalence_cache;
 mod event_handlers;
 mod failure;

@@ -3,6 +3,7 @@
 //! Upstream: `pkg/scheduler/framework/plugins/registry.go`.
 
 mod balanced_allocation;
+mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
@@ -19,7 +20,7 @@ mod volume_restrictions;
 mod volume_zone;
 
 use crate::cluster_events::ClusterEvents;
-use crate::framework::{Filter, Normalize, PostFilter, Reserve, Score};
+use crate::framework::{Filter, Normalize, PostFilter, PreEnqueue, Reserve, Score};
 use crate::preemption;
 
 /// What concerns plugins that look at the pods of other nodes too.
@@ -27,6 +28,13 @@ const POD_AFFINITY_EVENTS: ClusterEvents = ClusterEvents::NODE_LABELS
     .or(ClusterEvents::NODE_TAINTS)
     .or(ClusterEvents::POD_DELETED)
     .or(ClusterEvents::POD_LABELS);
+
+/// What a pod must pass before it is tried at all.
+pub static PRE_ENQUEUES: &[PreEnqueue] = &[PreEnqueue {
+    name: "DynamicResources",
+    events: ClusterEvents::DEVICES,
+    admits: dynamic_resources::pre_enqueue,
+}];
 
 /// Filters, cheapest first: the first that rejects a node names the reason.
 pub static FILTERS: &[Filter] = &[
@@ -94,6 +102,15 @@ pub static FILTERS: &[Filter] = &[
         events: inter_pod_affinity::events,
         prepare: inter_pod_affinity::filter,
     },
+    Filter {
+        name: "DynamicResources",
+        events: |_| {
+            ClusterEvents::DEVICES
+                .or(ClusterEvents::NODE_LABELS)
+                .or(ClusterEvents::NODE_ALLOCATABLE)
+        },
+        prepare: dynamic_resources::filter,
+    },
 ];
 
 /// Scores with upstream's default weights.
@@ -121,6 +138,12 @@ pub static SCORES: &[Score] = &[
         weight: 2,
         normalize: Normalize::Spread,
         prepare: inter_pod_affinity::score,
+    },
+    Score {
+        name: "DynamicResources",
+        weight: 2,
+        normalize: Normalize::HighestIsBest,
+        prepare: dynamic_resources::score,
     },
     Score {
         name: "NodeResourcesFit",
@@ -155,14 +178,27 @@ pub static LOCAL: &[&str] = &[
 ];
 
 /// Reservations, in the order in which they are asked.
-pub static RESERVES: &[Reserve] = &[Reserve {
-    name: "VolumeBinding",
-    reserve: volume_binding::reserve,
-    unreserve: volume_binding::unreserve,
-}];
+pub static RESERVES: &[Reserve] = &[
+    Reserve {
+        name: "VolumeBinding",
+        reserve: volume_binding::reserve,
+        unreserve: volume_binding::unreserve,
+    },
+    Reserve {
+        name: "DynamicResources",
+        reserve: dynamic_resources::reserve,
+        unreserve: dynamic_resources::unreserve,
+    },
+];
 
 /// What is tried for a pod that no node took.
-pub static POST_FILTERS: &[PostFilter] = &[PostFilter {
-    name: "DefaultPreemption",
-    run: preemption::run,
-}];
+pub static POST_FILTERS: &[PostFilter] = &[
+    PostFilter {
+        name: "DynamicResources",
+        run: dynamic_resources::post_filter,
+    },
+    PostFilter {
+        name: "DefaultPreemption",
+        run: preemption::run,
+    },
+];

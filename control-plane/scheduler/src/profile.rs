@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::args::Args;
-use crate::framework::{Filter, PostFilter, Reserve, Score};
-use crate::plugins::{FILTERS, POST_FILTERS, RESERVES, SCORES};
+use crate::framework::{Filter, PostFilter, PreEnqueue, Reserve, Score};
+use crate::plugins::{FILTERS, POST_FILTERS, PRE_ENQUEUES, RESERVES, SCORES};
 
 /// The name under which pods ask for a scheduler if they name none.
 pub const DEFAULT_NAME: &str = "default-scheduler";
@@ -20,6 +20,7 @@ pub struct Profile {
     pub args: Arc<Args>,
     /// Of how many nodes (percent) the best is chosen, in large clusters. None: fewer, the larger the cluster is.
     pub percentage: Option<usize>,
+    pub pre_enqueues: Vec<&'static PreEnqueue>,
     pub filters: Vec<&'static Filter>,
     /// With their weights.
     pub scores: Vec<(&'static Score, i64)>,
@@ -33,6 +34,7 @@ impl Default for Profile {
             name: DEFAULT_NAME,
             args: Arc::default(),
             percentage: None,
+            pre_enqueues: PRE_ENQUEUES.iter().collect(),
             filters: FILTERS.iter().collect(),
             scores: SCORES.iter().map(|row| (row, row.weight)).collect(),
             reserves: RESERVES.iter().collect(),

@@ -158,6 +158,17 @@ impl Queue {
         self.insert(waiting, sub_queue);
     }
 
+    /// The pod was not tried, so no backoff follows; `events` may help.
+    pub fn hold_back(&mut self, mut waiting: Waiting, events: ClusterEvents, now: Instant) {
+        waiting.tries -= 1;
+        let sub_queue = SubQueue::Asleep {
+            events,
+            backoff_until: now,
+            retry_at: now + MAX_IN_UNSCHEDULABLE_PODS,
+        };
+        self.insert(waiting, sub_queue);
+    }
+
     /// The try failed for a reason outside the pod: try again soon.
     pub fn back_off(&mut self, waiting: Waiting, now: Instant) {
         let until = now + self.backoff.after(waiting.tries);

@@ -56,9 +56,8 @@ impl State {
 
     /// Takes the next pod and decides; a placed pod is counted on its node at once.
     pub fn decide(&mut self, now: Instant) -> Option<Decision> {
-        let waiting = self.queue.pop(now)?;
+        let (waiting, profile) = self.next(now)?;
         let _span = tracing::debug_span!("schedule", pod = %waiting.pod.key).entered();
-        let profile = self.profile(&waiting.pod)?.clone();
         self.cluster.arrange();
         let cycle = Cycle {
             pod: &waiting.pod,
@@ -82,11 +81,26 @@ impl State {
                 if let Some(node) = &failure.nominated {
                     self.cluster.nominated.set(pod.clone(), node);
                 }
-                let events = failure.error.events;
-                self.queue.unschedulable(waiting, events, now);
+                match failure.error.aborted {
+                    Some(_) => self.queue.back_off(waiting, now),
+                    None => self.queue.unschedulable(waiting, failure.error.events, now),
+                }
                 Decision::Wait(pod, failure)
             }
         })
+    }
+
+    /// The next pod that no plugin holds back.
+    fn next(&mut self, now: Instant) -> Option<(Waiting, Arc<Profile>)> {
+        loop {
+            let waiting = self.queue.pop(now)?;
+            let profile = self.profile(&waiting.pod)?.clone();
+            let mut gates = profile.pre_enqueues.iter().copied();
+            match gates.find(|row| !(row.admits)(&self.cluster, &waiting.pod)) {
+                Some(row) => self.queue.hold_back(waiting, row.events, now),
+                None => return Some((waiting, profile)),
+            }
+        }
     }
 
     fn reserve(
@@ -98,7 +112,7 @@ impl State {
         self.cluster.add_pod(pod.clone(), node);
         let mut tasks = Vec::new();
         for row in &profile.reserves {
-            match (row.reserve)(&mut self.cluster, pod, node) {
+            match (row.reserve)(&mut self.cluster, &profile.args, pod, node) {
                 Ok(task) => tasks.extend(task.map(|task| (row.name, task))),
                 Err(rejection) => {
                     self.forget(pod, node);
@@ -116,15 +130,12 @@ impl State {
 
     /// The pod will not be bound to the node that was chosen for it.
     pub fn forget(&mut self, pod: &PodInfo, node: &str) {
-        // Its successor of the same name may have a node and volumes already.
-        let counted = self.cluster.counted(&pod.key);
-        if counted.is_some_and(|other| other.uid != pod.uid) {
-            return;
-        }
         for row in RESERVES.iter().rev() {
             (row.unreserve)(&mut self.cluster, pod, node);
         }
-        self.cluster.remove_pod(&pod.key);
+        if !self.cluster.has_successor(pod) {
+            self.cluster.remove_pod(&pod.key);
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/noderestriction`.
 
-mod mirror_pod;
+pub(super) mod mirror_pod;
 
 use std::sync::Arc;
 
@@ -421,12 +421,13 @@ fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
         .into_iter()
         .filter(|key| new.get(*key) != old.get(*key));
     changed
-        .filter(|key| is_forbidden_label(key))
+        .filter(|key| is_forbidden_node_label(key))
         .cloned()
         .collect()
 }
 
-fn is_forbidden_label(key: &str) -> bool {
+/// Whether a node may not set this label on its own Node.
+pub fn is_forbidden_node_label(key: &str) -> bool {
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
     let within = |parent: &str| {
         domain == parent

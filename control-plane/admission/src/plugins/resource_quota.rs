@@ -8,6 +8,7 @@
 
 mod controller;
 mod count;
+mod devices;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -84,7 +85,7 @@ impl ResourceQuota {
             ));
         }
         let of = |object: &Value| match scope::matches(quota, group, resource, object) {
-            true => usage::of(group, resource, object),
+            true => usage::of(&*self.reader, group, resource, object),
             false => ResourceList::new(),
         };
         let mut delta = of(object);

@@ -19,7 +19,7 @@ const MAX_TEXT_BYTES: usize = 16 * 1024 * 1024;
 
 /// Why a body is not YAML.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum YamlError {
+pub enum YamlError {
     #[error(transparent)]
     Utf8(#[from] std::str::Utf8Error),
     #[error(transparent)]
@@ -30,7 +30,7 @@ pub(crate) enum YamlError {
 ///
 /// # Errors
 /// What the parser says.
-pub(crate) fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
+pub fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
     let text = std::str::from_utf8(body)?;
     let error = match read(text, options(DuplicateKeyPolicy::Error)) {
         Ok(value) => return Ok((value, None)),

@@ -287,7 +287,7 @@ fn greater_or_equal<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalRes
 fn contains<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [value, Value::List(list)] => Ok(Value::Bool(in_list(value, list, tracker)?)),
-        [key, Value::Map(map)] => Ok(Value::Bool(map.get(key)?.is_some())),
+        [key, Value::Map(map)] => Ok(Value::Bool(map.contains(key)?)),
         _ => Err(Error::no_such_overload()),
     }
 }

@@ -27,6 +27,14 @@ pub(crate) type OwnedMap<'v> = IndexMap<Key, Value<'v>>;
 pub struct Entries<'v> {
     entries: OwnedMap<'v>,
     pub(crate) depth: u32,
+    /// What stands at every other key.
+    default: Option<Value<'v>>,
+}
+
+impl<'v> Entries<'v> {
+    fn find(&self, key: &Key) -> Option<Value<'v>> {
+        self.entries.get(key).or(self.default.as_ref()).cloned()
+    }
 }
 
 impl<'v> Deref for Entries<'v> {
@@ -40,7 +48,11 @@ impl<'v> Deref for Entries<'v> {
 impl<'v> From<OwnedMap<'v>> for Map<'v> {
     fn from(entries: OwnedMap<'v>) -> Self {
         let depth = depth_around(entries.values());
-        Map::Owned(Arc::new(Entries { entries, depth }))
+        Map::Owned(Arc::new(Entries {
+            entries,
+            depth,
+            default: None,
+        }))
     }
 }
 
@@ -89,6 +101,24 @@ impl fmt::Debug for Map<'_> {
 }
 
 impl<'v> Map<'v> {
+    /// A map in which every lookup succeeds.
+    pub(crate) fn with_default(entries: OwnedMap<'v>, default: Value<'v>) -> Self {
+        let depth = depth_around(entries.values().chain([&default]));
+        Map::Owned(Arc::new(Entries {
+            entries,
+            depth,
+            default: Some(default),
+        }))
+    }
+
+    /// The operator `in`, for which a default does not count.
+    pub(crate) fn contains(&self, key: &Value<'_>) -> Result<bool, Error> {
+        match self {
+            Map::Json(..) => Ok(self.get(key)?.is_some()),
+            Map::Owned(entries) => Ok(Key::of(key).is_some_and(|key| entries.contains_key(&key))),
+        }
+    }
+
     pub fn len(&self) -> usize {
         match self {
             Map::Json(fields, _) => fields.len(),
@@ -105,9 +135,7 @@ impl<'v> Map<'v> {
         match (self, key) {
             (Map::Json(..), Value::String(text)) => self.field(text),
             (Map::Json(..), _) => Ok(None),
-            (Map::Owned(entries), key) => {
-                Ok(Key::of(key).and_then(|key| entries.get(&key)).cloned())
-            }
+            (Map::Owned(entries), key) => Ok(Key::of(key).and_then(|key| entries.find(&key))),
         }
     }
 
@@ -120,7 +148,7 @@ impl<'v> Map<'v> {
                 }
             }
             Map::Json(..) => self.plain(name),
-            Map::Owned(entries) => Ok(entries.get(&Key::String(name.into())).cloned()),
+            Map::Owned(entries) => Ok(entries.find(&Key::String(name.into()))),
         }
     }
 
@@ -142,7 +170,7 @@ impl<'v> Map<'v> {
                         .transpose(),
                 }
             }
-            Map::Owned(entries) => Ok(entries.get(&Key::String(name.into())).cloned()),
+            Map::Owned(entries) => Ok(entries.find(&Key::String(name.into()))),
         }
     }
 

@@ -7,6 +7,7 @@ mod attachments;
 mod autoscaling;
 mod binding;
 mod certificates;
+mod devices;
 mod fixture;
 mod garbage;
 mod load_balancers;

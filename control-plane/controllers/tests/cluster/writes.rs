@@ -32,6 +32,8 @@ daemon-set-controller create,delete,patch,update controllerrevisions
 daemon-set-controller update daemonsets/status
 deployment-controller create,delete,patch,update replicasets
 deployment-controller update deployments/status
+device-taint-eviction-controller delete pods
+device-taint-eviction-controller patch pods/status
 disruption-controller update poddisruptionbudgets/status,pods/status
 endpoint-controller create,delete,update endpoints
 endpointslice-controller create,delete,update endpointslices
@@ -59,6 +61,9 @@ replicaset-controller create,delete,patch pods
 replicaset-controller update replicasets/status
 replication-controller create,delete,patch pods
 replication-controller update replicationcontrollers/status
+resource-claim-controller create,delete,update resourceclaims
+resource-claim-controller patch pods/status
+resource-claim-controller update resourceclaims/status
 root-ca-cert-publisher create,update configmaps
 service-account-controller create serviceaccounts
 service-cidrs-controller patch servicecidrs,servicecidrs/status

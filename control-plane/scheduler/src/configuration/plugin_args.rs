@@ -24,6 +24,7 @@ type Read = fn(&Value, &FieldPath<'_>, &mut Args, &mut Errors);
 
 static TABLE: &[(&str, Read)] = &[
     ("DefaultPreemption", preemption),
+    ("DynamicResources", dynamic_resources),
     ("InterPodAffinity", pod_affinity),
     ("NodeAffinity", node_affinity),
     ("NodeResourcesBalancedAllocation", resources::balanced),
@@ -298,5 +299,48 @@ fn volume_binding(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: 
     if cached.shape.is_some() {
         let detail = "nodes are not ranked by the capacity of their storage; remove it";
         errors.push(FieldError::forbidden(&path.child("shape"), detail));
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default, rename_all = "camelCase")]
+struct DynamicResources {
+    filter_timeout: Option<String>,
+    binding_timeout: Option<String>,
+}
+
+fn dynamic_resources(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
+    let given: DynamicResources = decode(value, path, errors);
+    let args = &mut args.dynamic_resources;
+    for (field, text, least, timeout) in [
+        (
+            "filterTimeout",
+            given.filter_timeout,
+            0,
+            &mut args.filter_timeout,
+        ),
+        (
+            "bindingTimeout",
+            given.binding_timeout,
+            1,
+            &mut args.binding_timeout,
+        ),
+    ] {
+        let Some(text) = text else {
+            continue;
+        };
+        let parsed = component_helpers::parse_duration(&text).ok();
+        let parsed = parsed.and_then(|duration| Duration::try_from(duration).ok());
+        match parsed.filter(|duration| duration.as_secs() >= least) {
+            Some(duration) => *timeout = duration,
+            None => {
+                let detail = format!("must be a duration of at least {least}s, such as 10s");
+                errors.push(FieldError::invalid(
+                    &path.child(field),
+                    text.as_str(),
+                    detail,
+                ));
+            }
+        }
     }
 }

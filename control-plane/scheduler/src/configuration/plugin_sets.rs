@@ -41,7 +41,6 @@ const BUILT_IN: &[(&str, &str)] = &[
 
 /// Upstream's other plugins.
 const UPSTREAM_PLUGINS: &[&str] = &[
-    "DynamicResources",
     "GangScheduling",
     "NodeDeclaredFeatures",
     "NodeVolumeLimits",
@@ -87,6 +86,9 @@ pub fn apply(
             errors.push(FieldError::required(&path, detail));
         }
     }
+    profile
+        .pre_enqueues
+        .retain(|row| is_on(row.name, "preEnqueue"));
     profile
         .filters
         .retain(|row| is_on(row.name, "filter") && !is_off(sets.get("preFilter"), row.name));

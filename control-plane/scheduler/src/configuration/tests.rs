@@ -79,6 +79,8 @@ profiles:
       defaultConstraints: [{maxSkew: 2, topologyKey: rack, whenUnsatisfiable: DoNotSchedule}]
   - name: InterPodAffinity
     args: {hardPodAffinityWeight: 9}
+  - name: DynamicResources
+    args: {filterTimeout: 0s, bindingTimeout: 2m}
   - name: NodeAffinity
     args:
       addedAffinity:
@@ -102,6 +104,11 @@ profiles:
     assert_eq!(args.spread.defaults, [racks]);
     assert_eq!(args.pod_affinity.hard_weight, 9);
     assert!(args.node_affinity.added.is_some());
+    let devices = &args.dynamic_resources;
+    assert_eq!(
+        [devices.filter_timeout, devices.binding_timeout],
+        [0, 120].map(Duration::from_secs)
+    );
 }
 
 #[test]
@@ -112,6 +119,10 @@ fn errors_name_the_field_and_what_would_be_right() {
             assert!(error.contains(part), "{part:?} is not in {error}");
         }
     };
+    check(
+        "profiles: [{pluginConfig: [{name: DynamicResources, args: {filterTimeout: -1s, bindingTimeout: 5ms}}]}]",
+        &["args.filterTimeout", "args.bindingTimeout", "at least 1s"],
+    );
     check("profile: []", &["unknown field `profile`", "profiles, "]);
     let text = r"
 percentageOfNodesToScore: 200

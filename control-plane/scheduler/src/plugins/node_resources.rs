@@ -8,11 +8,24 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::resources::is_extended;
 
-pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
+/// A request of a resource other than CPU, memory and storage.
+struct Other<'a> {
+    name: &'a str,
+    amount: i64,
+    /// A DeviceClass backs it: on nodes that do not offer it themselves, DynamicResources decides.
+    has_class: bool,
+}
+
+pub fn filter(Cycle { pod, args, cluster }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let args = &args.node_resources;
     let others = pod.requests.others.iter();
     let others = others.filter(|(name, amount)| **amount > 0 && !is_ignored(args, name));
-    let others: Vec<(&str, i64)> = others.map(|(n, amount)| (n.as_str(), *amount)).collect();
+    let others = others.map(|(name, amount)| Other {
+        name,
+        amount: *amount,
+        has_class: cluster.devices.inventory.class_of_resource(name).is_some(),
+    });
+    let others: Vec<Other<'_>> = others.collect();
     Ok(PreFilterResult::each(move |node| {
         insufficient(pod, &others, node).map_or(Ok(()), Err)
     }))
@@ -26,7 +39,7 @@ fn is_ignored(args: &NodeResourcesArgs, name: &str) -> bool {
 }
 
 /// All that the node has too little of.
-fn insufficient(pod: &PodInfo, others: &[(&str, i64)], node: &NodeInfo) -> Option<Rejection> {
+fn insufficient(pod: &PodInfo, others: &[Other<'_>], node: &NodeInfo) -> Option<Rejection> {
     let (wanted, used, all) = (&pod.requests, &node.requested, &node.allocatable);
     let mut reasons: Vec<Reason> = Vec::new();
     let mut too_large = false;
@@ -51,10 +64,18 @@ fn insufficient(pod: &PodInfo, others: &[(&str, i64)], node: &NodeInfo) -> Optio
         all.ephemeral_storage,
         &|| "Insufficient ephemeral-storage".into(),
     );
-    for (name, wanted) in others {
+    for Other {
+        name,
+        amount,
+        has_class,
+    } in others
+    {
         let of = |map: &std::collections::BTreeMap<String, i64>| map.get(*name).copied();
         let (used, all) = (of(&used.others), of(&all.others));
-        check(*wanted, used.unwrap_or(0), all.unwrap_or(0), &|| {
+        if *has_class && all.unwrap_or(0) == 0 {
+            continue;
+        }
+        check(*amount, used.unwrap_or(0), all.unwrap_or(0), &|| {
             format!("Insufficient {name}").into()
         });
     }

@@ -8,6 +8,7 @@ mod progress;
 
 use std::sync::Arc;
 
+use crate::args::Args;
 use crate::cache::Cluster;
 use crate::framework::{Cycle, PreFilterResult, Rejection, Task, TaskError};
 use crate::pod_info::PodInfo;
@@ -26,6 +27,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
 /// Nobody else is given the volumes from now on.
 pub fn reserve(
     cluster: &mut Cluster,
+    _: &Args,
     pod: &Arc<PodInfo>,
     node: &str,
 ) -> Result<Option<Task>, Rejection> {
@@ -51,7 +53,10 @@ pub fn reserve(
 }
 
 pub fn unreserve(cluster: &mut Cluster, pod: &PodInfo, _node: &str) {
-    cluster.storage.release(&pod.key);
+    // Its successor of the same name may have volumes already.
+    if !cluster.has_successor(pod) {
+        cluster.storage.release(&pod.key);
+    }
 }
 
 fn rejection(reasons: Vec<&'static str>) -> Rejection {

@@ -13,6 +13,8 @@ use tests::repository;
 enum End {
     /// The code in this file, below the root.
     By(&'static str),
+    /// The same for a finalizer that the file has from a constant `FINALIZER` of another crate.
+    ByConstant(&'static str),
     /// Nobody needs to: it says what stays true as long as the object is there, and goes with it.
     WithObject,
     /// Its owner: Xebec reads it, or writes down what a user chose.
@@ -20,7 +22,7 @@ enum End {
     /// It is no mark on an object: a type, a signer, a resource, a key of the audit log.
     NoMark,
 }
-use End::{By, NoMark, User, WithObject};
+use End::{By, ByConstant, NoMark, User, WithObject};
 
 const CONTROLLERS: &str = "control-plane/controllers/src";
 
@@ -38,6 +40,10 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
 
 /// Every name with a domain, in order.
 const MARKS: &[(&str, End)] = &[
+    (
+        "alpha.kubernetes.io/provided-node-ip",
+        By("node/src/node/registration.rs"),
+    ),
     ("apiextensions.k8s.io/customresourcedefinitions", NoMark),
     ("apiregistration.k8s.io/apiservices", NoMark),
     ("app.kubernetes.io/created-by", User),
@@ -173,7 +179,10 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/basic-auth", NoMark),
     ("kubernetes.io/bootstrapping", WithObject),
     ("kubernetes.io/cluster-service", WithObject),
+    ("kubernetes.io/config.hash", WithObject),
     ("kubernetes.io/config.mirror", WithObject),
+    ("kubernetes.io/config.seen", WithObject),
+    ("kubernetes.io/config.source", WithObject),
     ("kubernetes.io/csi", NoMark),
     (
         "kubernetes.io/description",
@@ -257,6 +266,8 @@ const MARKS: &[(&str, End)] = &[
         "node.alpha.kubernetes.io/ttl",
         By("control-plane/controllers/src/ttl.rs"),
     ),
+    // A cloud controller manager removes it.
+    ("node.cloudprovider.kubernetes.io/uninitialized", User),
     (
         "node.kubernetes.io/disk-pressure",
         By("control-plane/controllers/src/node_lifecycle/taints.rs"),
@@ -308,6 +319,12 @@ const MARKS: &[(&str, End)] = &[
     ("pv.kubernetes.io/provisioned-by", WithObject),
     ("rbac.authorization.kubernetes.io/autoupdate", User),
     ("resource.kubernetes.io/admin-access", User),
+    (
+        "resource.kubernetes.io/delete-protection",
+        ByConstant("control-plane/controllers/src/devices/release.rs"),
+    ),
+    ("resource.kubernetes.io/extended-resource-claim", WithObject),
+    ("resource.kubernetes.io/pod-claim-name", WithObject),
     ("scheduler.alpha.kubernetes.io/critical-pod", User),
     ("scheduler.alpha.kubernetes.io/preferAvoidPods", User),
     ("scheduler.alpha.kubernetes.io/taints", User),
@@ -370,6 +387,7 @@ const MARKS: &[(&str, End)] = &[
         "xebec.io/network-probes",
         By("node/network/src/routes/publish.rs"),
     ),
+    ("xebec.io/config.file", NoMark),
     ("xebec.io/node-key", WithObject),
     ("xebec.io/node-key-signature", WithObject),
     ("xebec.io/self-fence", By("node/src/self_fence.rs")),
@@ -458,6 +476,7 @@ fn every_finalizer_label_annotation_and_taint_has_an_owner() {
     );
     let named = MARKS.iter().filter_map(|(name, end)| match end {
         By(file) => Some((*name, *file)),
+        ByConstant(file) => Some(("FINALIZER", *file)),
         WithObject | User | NoMark => None,
     });
     for (name, file) in named.chain(PLAIN_FINALIZERS) {
@@ -465,7 +484,11 @@ fn every_finalizer_label_annotation_and_taint_has_an_owner() {
             .iter()
             .find(|(path, _)| path == file)
             .map(|(_, text)| text);
-        if !text.is_some_and(|text| text.contains(&format!("\"{name}\""))) {
+        let spelled = match name {
+            "FINALIZER" => name.to_owned(),
+            _ => format!("\"{name}\""),
+        };
+        if !text.is_some_and(|text| text.contains(&spelled)) {
             findings.push(format!("{name}: {file} does not know it"));
         }
     }
@@ -483,12 +506,12 @@ fn finalizers_are_removed_by_controllers() {
     let mut count = 0;
     for (name, end) in finalizers {
         assert!(
-            matches!(end, By(file) if file.starts_with(CONTROLLERS)),
+            matches!(end, By(file) | ByConstant(file) if file.starts_with(CONTROLLERS)),
             "{name}: {end:?}"
         );
         count += 1;
     }
-    assert_eq!(count, 5);
+    assert_eq!(count, 6);
 }
 
 #[test]

@@ -71,7 +71,7 @@ const PLAIN_PROJECTION: &str = "downwardAPI";
 ///
 /// # Errors
 /// Where it has a volume that is not known.
-pub(super) fn api_reference(pod: &Value) -> Result<Option<&'static str>, String> {
+pub fn api_reference(pod: &Value) -> Result<Option<&'static str>, String> {
     for (referent, kind) in NAMED {
         if pod_references(referent).any(pod, &mut |_| true) {
             return Ok(Some(kind));

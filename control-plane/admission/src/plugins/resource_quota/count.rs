@@ -7,7 +7,7 @@ use api_machinery::{ObjectExt, Quantity};
 use component_helpers::resource::{ResourceList, add, quantities};
 use serde_json::{Value, json};
 
-use super::{scope, to_value, usage};
+use super::{devices, scope, to_value, usage};
 
 /// Kinds with more to count than their objects.
 pub(super) const MEASURED: [&str; 7] = [
@@ -20,15 +20,18 @@ pub(super) const MEASURED: [&str; 7] = [
     "resourcequotas",
 ];
 
-/// Group and plural of the resources that a quota limits by `count/…`.
+/// Group and plural of the resources that a quota limits by `count/…`, and ResourceClaims where it limits devices.
 pub(super) fn counted(quota: &Value) -> BTreeSet<(String, String)> {
     let names = quota["spec"]["hard"]
         .as_object()
         .into_iter()
         .flat_map(|hard| hard.keys());
+    let limits_devices = names.clone().any(|name| devices::counts(name));
+    let claims = limits_devices.then_some((devices::CLAIMS, devices::GROUP));
     let names = names.filter_map(|name| name.strip_prefix("count/"));
     let split = names.map(|name| name.split_once('.').unwrap_or((name, "")));
     split
+        .chain(claims)
         .map(|(plural, group)| (group.to_owned(), plural.to_owned()))
         .collect()
 }
@@ -51,7 +54,7 @@ pub(super) fn usage(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
         }
         for object in reader.list(&group, &resource, Some(quota.namespace())) {
             if scope::matches(quota, &group, &resource, &object) {
-                let mut one = usage::of(&group, &resource, &object);
+                let mut one = usage::of(reader, &group, &resource, &object);
                 one.retain(|name, _| hard.contains_key(name));
                 add(&mut used, &one);
             }

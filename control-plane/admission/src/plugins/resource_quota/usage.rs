@@ -4,10 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, QuantityFormat};
 use component_helpers::resource::{Options, ResourceList, pod_limits, pod_requests, quantities};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+
+use super::devices;
 
 /// Kinds that are also counted under their plain name.
 const PLAIN_NAMES: [&str; 7] = [
@@ -60,20 +63,21 @@ pub(super) fn counts(group: &str, resource: &str, name: &str) -> bool {
         return true;
     }
     if !group.is_empty() {
-        return false;
+        return (group, resource) == (devices::GROUP, devices::CLAIMS) && devices::counts(name);
     }
     match resource {
         _ if PLAIN_NAMES.contains(&resource) && name == resource => true,
-        "pods" => {
-            let extended = name.strip_prefix("requests.").is_some_and(is_extended);
-            COMPUTE.contains(&name) || is_huge_pages(name) || extended
-        }
+        "pods" => COMPUTE.contains(&name) || is_huge_pages(name) || is_extended_request(name),
         "services" => matches!(name, "services.loadbalancers" | "services.nodeports"),
         "persistentvolumeclaims" => {
             name == "requests.storage" || name.contains(STORAGE_CLASS_SUFFIX)
         }
         _ => false,
     }
+}
+
+pub(super) fn is_extended_request(name: &str) -> bool {
+    name.strip_prefix("requests.").is_some_and(is_extended)
 }
 
 fn is_extended(resource: &str) -> bool {
@@ -87,8 +91,16 @@ fn is_huge_pages(name: &str) -> bool {
 }
 
 /// What one object uses.
-pub(super) fn of(group: &str, resource: &str, object: &Value) -> ResourceList {
+pub(super) fn of(
+    reader: &dyn ObjectReader,
+    group: &str,
+    resource: &str,
+    object: &Value,
+) -> ResourceList {
     let mut usage = ResourceList::from([(count_name(group, resource), one())]);
+    if (group, resource) == (devices::GROUP, devices::CLAIMS) {
+        usage.extend(devices::of_claim(reader, object));
+    }
     if !group.is_empty() {
         return usage;
     }

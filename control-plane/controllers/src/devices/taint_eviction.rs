@@ -1,0 +1,213 @@
+//! Deletes pods that use a device whose NoExecute taint their claim does not tolerate, or no longer.
+//!
+//! Time is counted from when the taint was added, so a new leader goes on counting where the old one stopped.
+//!
+//! Upstream: `pkg/controller/devicetainteviction`.
+
+use std::sync::Arc;
+
+use api_client::devices::{
+    allocated_devices, allocation, claim_names, consumers, is_reserved_for, tolerates,
+};
+use api_client::{Change, EventType, Informer, ObjectKey};
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::{
+    Device, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
+    ResourceSlice,
+};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use crate::context::{Context, Controller, Queue, until};
+use crate::error::Outcome;
+use crate::support::{Meta, is_active, node_name};
+use crate::taint_eviction::delete_disrupted;
+
+/// Slices and allocated claims by `DRIVER/POOL`.
+const BY_POOL: &str = "pool";
+/// The same for slices with a NoExecute taint: most pools have none.
+const BY_TAINTED_POOL: &str = "tainted pool";
+
+/// Keys are those of pods.
+pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
+    let pods = context.informer::<Pod>();
+    let claims = context.informer::<ResourceClaim>();
+    let slices = context.informer::<ResourceSlice>();
+    claims.add_index(BY_POOL, |claim| {
+        results(claim).map(pool_of_result).collect()
+    });
+    slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
+    slices.add_index(BY_TAINTED_POOL, |slice| {
+        let mut taints = slice.spec.devices.iter().flatten().flat_map(no_execute);
+        taints.next().map(|_| pool_of(slice)).into_iter().collect()
+    });
+    let keys = queue.clone();
+    pods.on_change(move |change| {
+        if let Change::Applied { new, .. } = change
+            && claim_names(new).next().is_some()
+        {
+            keys.add(ObjectKey::of(new.as_ref()));
+        }
+    });
+    let keys = queue.clone();
+    claims.on_change(move |change| enqueue_consumers(change.object(), &keys));
+    let (keys, allocated, offered) = (queue.clone(), claims.clone(), slices.clone());
+    slices.on_change(move |change| {
+        let pool = pool_of(change.object());
+        if !offered.by_index(BY_TAINTED_POOL, &pool).is_empty() {
+            let claims = allocated.by_index(BY_POOL, &pool);
+            claims
+                .iter()
+                .for_each(|claim| enqueue_consumers(claim, &keys));
+        }
+    });
+    Arc::new(DeviceTaintEviction {
+        context: context.clone(),
+        queue: queue.clone(),
+        pods,
+        claims,
+        slices,
+    })
+}
+
+fn pool_of(slice: &ResourceSlice) -> String {
+    format!("{}/{}", slice.spec.driver, slice.spec.pool.name)
+}
+
+fn pool_of_result(result: &DeviceRequestAllocationResult) -> String {
+    format!("{}/{}", result.driver, result.pool)
+}
+
+fn results(claim: &ResourceClaim) -> impl Iterator<Item = &DeviceRequestAllocationResult> {
+    allocation(claim).into_iter().flat_map(allocated_devices)
+}
+
+fn no_execute(device: &Device) -> impl Iterator<Item = &DeviceTaint> {
+    let taints = device.taints.iter().flatten();
+    taints.filter(|taint| taint.effect == "NoExecute")
+}
+
+fn enqueue_consumers(claim: &ResourceClaim, queue: &Queue) {
+    for consumer in consumers(claim).iter().filter(|c| c.resource == "pods") {
+        queue.add(ObjectKey::new(claim.namespace(), &consumer.name));
+    }
+}
+
+struct DeviceTaintEviction {
+    context: Context,
+    queue: Queue,
+    pods: Informer<Pod>,
+    claims: Informer<ResourceClaim>,
+    slices: Informer<ResourceSlice>,
+}
+
+#[async_trait]
+impl Controller for DeviceTaintEviction {
+    async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        let Some(pod) = self
+            .pods
+            .get(key)
+            .filter(|pod| is_active(pod) && !node_name(pod).is_empty())
+        else {
+            return Ok(());
+        };
+        let now = self.context.now();
+        match self.eviction_time(&pod, now) {
+            None => Ok(()),
+            Some(at) if at > now => {
+                self.queue.add_after(key.clone(), until(now, at));
+                Ok(())
+            }
+            Some(_) => {
+                let recorder = &self.context.recorder;
+                recorder.record(
+                    &pod,
+                    EventType::Normal,
+                    "DeviceTaintManagerEviction",
+                    "Marking for deletion",
+                );
+                let why = (
+                    "DeletionByDeviceTaintManager",
+                    "Device Taint manager: deleting due to NoExecute taint",
+                );
+                delete_disrupted(&self.context.client, &pod, why, now).await
+            }
+        }
+    }
+}
+
+impl DeviceTaintEviction {
+    fn eviction_time(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
+        let claims = claim_names(pod)
+            .filter_map(|name| self.claims.get(&ObjectKey::new(pod.namespace(), name)));
+        let claims: Vec<_> = claims.filter(|claim| is_reserved_for(claim, pod)).collect();
+        let times = claims
+            .iter()
+            .flat_map(|claim| results(claim))
+            .filter_map(|result| {
+                let pool = pool_of_result(result);
+                let tainted = self.slices.by_index(BY_TAINTED_POOL, &pool);
+                if tainted.is_empty() {
+                    return None;
+                }
+                let all = self.slices.by_index(BY_POOL, &pool);
+                let generation = all.iter().map(|slice| slice.spec.pool.generation).max()?;
+                let current = tainted
+                    .iter()
+                    .filter(|slice| slice.spec.pool.generation == generation);
+                let mut devices = current.flat_map(|slice| slice.spec.devices.iter().flatten());
+                let taints = no_execute(devices.find(|device| device.name == result.device)?);
+                let tolerations = result.tolerations.as_deref().unwrap_or_default();
+                taints
+                    .filter_map(|taint| tolerated_until(taint, tolerations, now))
+                    .min()
+            });
+        times.min()
+    }
+}
+
+/// None for ever.
+fn tolerated_until(
+    taint: &DeviceTaint,
+    tolerations: &[DeviceToleration],
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let matching = tolerations
+        .iter()
+        .filter(|toleration| tolerates(toleration, taint));
+    let seconds: Vec<i64> = matching
+        .map(|t| t.toleration_seconds)
+        .collect::<Option<_>>()?;
+    let seconds = seconds.into_iter().min().unwrap_or(0).max(0);
+    let since = taint.time_added.as_ref().map_or(now, |time| time.0);
+    since.checked_add(SignedDuration::from_secs(seconds)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn pods_stay_as_long_as_their_claims_tolerate() {
+        let taint =
+            json!({"key": "hot", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"});
+        let taint: DeviceTaint = serde_json::from_value(taint).unwrap();
+        let check = |tolerations: Value, expect: Option<i64>| {
+            let tolerations: Vec<DeviceToleration> = serde_json::from_value(tolerations).unwrap();
+            let until = tolerated_until(&taint, &tolerations, Timestamp::UNIX_EPOCH);
+            assert_eq!(until.map(Timestamp::as_second), expect, "{tolerations:?}");
+        };
+        let hot = |seconds: Value| json!({"key": "hot", "operator": "Exists", "tolerationSeconds": seconds});
+        check(json!([]), Some(100));
+        check(
+            json!([{"key": "hot", "operator": "Exists", "effect": "NoSchedule"}]),
+            Some(100),
+        );
+        check(json!([hot(json!(60)), hot(json!(30))]), Some(130));
+        check(json!([hot(json!(-5))]), Some(100));
+        check(json!([hot(json!(60)), hot(Value::Null)]), None);
+        check(json!([hot(json!(i64::MAX))]), None);
+    }
+}

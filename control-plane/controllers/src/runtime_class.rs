@@ -1,0 +1,84 @@
+//! A RuntimeClass for each well-known runtime that a node has, which schedules its pods to such nodes (ADR 0077).
+//!
+//! Classes are only created: one that exists is its owner's. Nodes set their own labels, so they choose among these names only.
+
+use std::sync::Arc;
+
+use api_client::{Informer, ObjectKey, is_already_exists};
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::node::v1::{RuntimeClass, Scheduling};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::context::{Context, Controller, Queue, enqueue_on_change};
+use crate::error::Outcome;
+use crate::support::Meta;
+
+/// The class as its runtime's documentation names it, the handler, and the label of nodes that have it.
+const CLASSES: [(&str, &str, &str); 4] = [
+    ("crun", "crun", "runtime.xebec.io/crun"),
+    ("gvisor", "runsc", "runtime.xebec.io/runsc"),
+    ("kata", "kata", "runtime.xebec.io/kata"),
+    ("nvidia", "nvidia", "runtime.xebec.io/nvidia"),
+];
+const PRESENT: &str = "true";
+
+/// Keys are those of classes.
+pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
+    let nodes = context.informer::<Node>();
+    let classes = context.informer::<RuntimeClass>();
+    enqueue_on_change(&classes, queue);
+    let keys = queue.clone();
+    nodes.on_change(move |change| {
+        for (name, _, label) in CLASSES {
+            if has_label(change.object(), label) {
+                keys.add(ObjectKey::new("", name));
+            }
+        }
+    });
+    Arc::new(RuntimeClasses {
+        context: context.clone(),
+        nodes,
+        classes,
+    })
+}
+
+fn has_label(node: &Node, label: &str) -> bool {
+    node.labels().get(label).is_some_and(|v| v == PRESENT)
+}
+
+struct RuntimeClasses {
+    context: Context,
+    nodes: Informer<Node>,
+    classes: Informer<RuntimeClass>,
+}
+
+#[async_trait]
+impl Controller for RuntimeClasses {
+    async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        let known = CLASSES.into_iter().find(|(name, ..)| *name == key.name);
+        let Some((name, handler, label)) = known else {
+            return Ok(());
+        };
+        let is_needed = || self.nodes.list().iter().any(|node| has_label(node, label));
+        if self.classes.get(key).is_some() || !is_needed() {
+            return Ok(());
+        }
+        let class = RuntimeClass {
+            metadata: ObjectMeta {
+                name: Some(name.into()),
+                ..ObjectMeta::default()
+            },
+            handler: handler.into(),
+            scheduling: Some(Scheduling {
+                node_selector: Some([(label.into(), PRESENT.into())].into()),
+                tolerations: None,
+            }),
+            overhead: None,
+        };
+        match self.context.client.create(None, &class).await {
+            Err(status) if !is_already_exists(&status) => Err(status.into()),
+            _ => Ok(()),
+        }
+    }
+}

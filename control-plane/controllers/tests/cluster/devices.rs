@@ -1,0 +1,112 @@
+//! ResourceClaims from a pod's creation to its end, and eviction from tainted devices. The test stands in for the scheduler.
+
+use api_client::devices::{FINALIZER, allocation, claim_names, consumers};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};
+use serde_json::{Value, json};
+
+use crate::fixture::Cluster;
+
+const NS: &str = "default";
+
+fn spec() -> Value {
+    json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}})
+}
+
+async fn create_pod(cluster: &Cluster, name: &str, claims: Value) {
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "resourceClaims": claims});
+    cluster
+        .create_in::<Pod>(NS, json!({"metadata": {"name": name}, "spec": spec}))
+        .await;
+}
+
+async fn allocate(cluster: &Cluster, claim: &str, device: &str) {
+    let finalizers = json!({"metadata": {"finalizers": [FINALIZER]}});
+    cluster.merge::<ResourceClaim>(NS, claim, finalizers).await;
+    let result = json!({"request": "r", "driver": "example.com", "pool": "p", "device": device});
+    let status = json!({"status": {"allocation": {"devices": {"results": [result]}}}});
+    cluster
+        .merge_into::<ResourceClaim>(NS, claim, "status", status)
+        .await;
+}
+
+async fn has_consumers(cluster: &Cluster, claim: &str, count: usize) -> ResourceClaim {
+    cluster
+        .eventually(NS, claim, |claim| consumers(claim).len() == count)
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_from_a_template_lasts_as_long_as_its_pod_runs() {
+    let cluster = Cluster::start().await;
+    let entries = ["a", "b"].map(|name| json!({"name": name, "resourceClaimTemplateName": "t"}));
+    create_pod(&cluster, "p", json!(entries)).await;
+    let template = json!({"metadata": {"name": "t"}, "spec": {"metadata": {"labels": {"x": "y"}}, "spec": spec()}});
+    cluster
+        .create_in::<ResourceClaimTemplate>(NS, template)
+        .await;
+    let runs = |pod: &Pod| {
+        let phase = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        claim_names(pod).count() == 2 && phase == Some("Running")
+    };
+    let pod = cluster.eventually(NS, "p", runs).await;
+    let name = claim_names(&pod).next().expect("two");
+    allocate(&cluster, name, "d0").await;
+    let claim = has_consumers(&cluster, name, 1).await;
+    assert!(
+        name.starts_with("p-a-") && claim.metadata.labels.is_some(),
+        "{claim:?}"
+    );
+    assert_eq!(cluster.list::<ResourceClaim>(NS).await.len(), 2);
+
+    let ended = json!({"status": {"phase": "Succeeded"}});
+    cluster.merge_into::<Pod>(NS, "p", "status", ended).await;
+    cluster.eventually_count::<ResourceClaim>(NS, 0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shared_claim_is_deallocated_after_its_last_pod_which_a_taint_evicts() {
+    let cluster = Cluster::start().await;
+    for (claim, device) in [("shared", "d0"), ("other", "d1")] {
+        cluster
+            .create_in::<ResourceClaim>(NS, json!({"metadata": {"name": claim}, "spec": spec()}))
+            .await;
+        allocate(&cluster, claim, device).await;
+    }
+    for (pod, claim) in [("one", "shared"), ("two", "shared"), ("three", "other")] {
+        create_pod(
+            &cluster,
+            pod,
+            json!([{"name": "a", "resourceClaimName": claim}]),
+        )
+        .await;
+    }
+    has_consumers(&cluster, "shared", 2).await;
+    has_consumers(&cluster, "other", 1).await;
+    cluster.delete::<Pod>(NS, "one", None).await;
+    assert!(allocation(&has_consumers(&cluster, "shared", 1).await).is_some());
+
+    let devices = [("d0", "NoExecute"), ("d1", "NoSchedule")];
+    let devices = devices
+        .map(|(name, effect)| json!({"name": name, "taints": [{"key": "hot", "effect": effect}]}));
+    let pool = json!({"name": "p", "generation": 1, "resourceSliceCount": 1});
+    let slice =
+        json!({"driver": "example.com", "allNodes": true, "pool": pool, "devices": devices});
+    cluster
+        .create::<ResourceSlice>(json!({"metadata": {"name": "s"}, "spec": slice}))
+        .await;
+    cluster.eventually_gone::<Pod>(NS, "two").await;
+    let is_free =
+        |claim: &ResourceClaim| allocation(claim).is_none() && claim.metadata.finalizers.is_none();
+    cluster.eventually(NS, "shared", is_free).await;
+
+    cluster.delete::<ResourceClaim>(NS, "other", None).await;
+    has_consumers(&cluster, "other", 1).await;
+    cluster.delete::<Pod>(NS, "three", None).await;
+    cluster.eventually_gone::<ResourceClaim>(NS, "other").await;
+    cluster.stop().await;
+}

@@ -1,0 +1,399 @@
+//! The devices that suit a request taken alone: selected, free, tolerated, large enough.
+
+use std::collections::HashMap;
+
+use api_client::ObjectKey;
+use api_client::devices::tolerates;
+use cel::DeviceValue;
+use component_helpers::Quantity;
+use k8s_openapi::api::resource::v1::{
+    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceRequest, DeviceSelector,
+    DeviceToleration, ResourceClaim,
+};
+
+use super::capacity::{Draw, draws};
+use super::{AllocationError, Steps};
+use crate::devices::Devices;
+use crate::devices::inventory::{Offer, Pool, PoolId, PoolState};
+use crate::devices::selectors::attribute_value;
+use crate::devices::usage::{DeviceUsage, amount};
+use crate::node_info::NodeInfo;
+
+/// Pool, counter set and counter.
+pub type CounterId<'a> = (&'a PoolId, &'a str, &'a str);
+
+/// A request, with its alternatives in the order of preference.
+pub struct Request<'a> {
+    /// Index of its claim.
+    pub claim: usize,
+    pub alternatives: Vec<Alternative<'a>>,
+}
+
+impl Request<'_> {
+    pub fn fewest(&self) -> usize {
+        self.alternatives.iter().map(|a| a.count).min().unwrap_or(0)
+    }
+
+    pub fn most(&self) -> usize {
+        self.alternatives.iter().map(|a| a.count).max().unwrap_or(0)
+    }
+}
+
+/// `exactly`, or an entry of `firstAvailable`.
+pub struct Wanted<'a> {
+    /// Of the request.
+    parent: &'a str,
+    /// `REQUEST` or `REQUEST/SUBREQUEST`.
+    pub name: String,
+    pub class: &'a str,
+    /// None for all devices.
+    count: Option<i64>,
+    pub admin_access: bool,
+    selectors: &'a [DeviceSelector],
+    pub tolerations: &'a [DeviceToleration],
+    capacity: Option<&'a CapacityRequirements>,
+}
+
+impl<'a> Wanted<'a> {
+    pub fn all_of(request: &'a DeviceRequest) -> Vec<Self> {
+        let count = |mode: Option<&str>, count: Option<i64>| {
+            (mode != Some("All")).then(|| count.unwrap_or(1))
+        };
+        let exactly = request.exactly.iter().map(|exact| Self {
+            parent: &request.name,
+            name: request.name.clone(),
+            class: &exact.device_class_name,
+            count: count(exact.allocation_mode.as_deref(), exact.count),
+            admin_access: exact.admin_access == Some(true),
+            selectors: exact.selectors.as_deref().unwrap_or_default(),
+            tolerations: exact.tolerations.as_deref().unwrap_or_default(),
+            capacity: exact.capacity.as_ref(),
+        });
+        let listed = request.first_available.iter().flatten().map(|sub| Self {
+            parent: &request.name,
+            name: format!("{}/{}", request.name, sub.name),
+            class: &sub.device_class_name,
+            count: count(sub.allocation_mode.as_deref(), sub.count),
+            admin_access: false,
+            selectors: sub.selectors.as_deref().unwrap_or_default(),
+            tolerations: sub.tolerations.as_deref().unwrap_or_default(),
+            capacity: sub.capacity.as_ref(),
+        });
+        exactly.chain(listed).collect()
+    }
+
+    /// Whether the `requests` of a constraint or a configuration mean this one.
+    pub fn is_among(&self, names: Option<&[String]>) -> bool {
+        let names = names.unwrap_or_default();
+        names.is_empty()
+            || names
+                .iter()
+                .any(|name| name == self.parent || *name == self.name)
+    }
+
+    fn tolerates(&self, offer: Offer<'_>) -> bool {
+        let taints = offer.device.taints.iter().flatten();
+        let mut taints = taints.filter(|t| matches!(t.effect.as_str(), "NoSchedule" | "NoExecute"));
+        taints.all(|taint| self.tolerations.iter().any(|one| tolerates(one, taint)))
+    }
+}
+
+pub struct Alternative<'a> {
+    pub wanted: Wanted<'a>,
+    pub class: &'a DeviceClass,
+    /// At least 1.
+    pub count: usize,
+    pub candidates: Vec<Candidate<'a>>,
+    /// A selector failed on the device after the last candidate. That matters only if these do not suffice.
+    pub error: Option<AllocationError>,
+}
+
+pub struct Candidate<'a> {
+    pub offer: Offer<'a>,
+    pub capacities: Vec<Draw<&'a str>>,
+    /// Empty for a device that is allocated already: its counters are consumed once.
+    pub counters: Vec<Draw<CounterId<'a>>>,
+    pub constrained: Vec<Constrained<'a>>,
+}
+
+/// A device's value of the attribute that a constraint is about.
+pub struct Constrained<'a> {
+    /// Index in the claim.
+    pub constraint: usize,
+    pub must_differ: bool,
+    pub value: DeviceValue<'a>,
+}
+
+/// What a request makes of a device.
+enum Suits<'a> {
+    Yes(Candidate<'a>),
+    /// It is one of those that the request means, and cannot be had.
+    Unavailable,
+    No,
+}
+
+/// Lists candidates on one node.
+pub struct Candidates<'a> {
+    devices: &'a Devices,
+    node: &'a NodeInfo,
+    pools: &'a [&'a Pool],
+    steps: &'a Steps,
+    /// What allocated devices have left, for the pools that were asked about.
+    counters: HashMap<CounterId<'a>, Quantity>,
+}
+
+impl<'a> Candidates<'a> {
+    pub fn new(
+        devices: &'a Devices,
+        node: &'a NodeInfo,
+        pools: &'a [&'a Pool],
+        steps: &'a Steps,
+    ) -> Self {
+        let counters = HashMap::new();
+        Self {
+            devices,
+            node,
+            pools,
+            steps,
+            counters,
+        }
+    }
+
+    pub fn request(
+        &mut self,
+        at: usize,
+        claim: &'a ResourceClaim,
+        request: &'a DeviceRequest,
+    ) -> Result<Request<'a>, AllocationError> {
+        let alternatives = Wanted::all_of(request).into_iter();
+        let alternatives = alternatives.map(|wanted| self.alternative(claim, wanted));
+        Ok(Request {
+            claim: at,
+            alternatives: alternatives.collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn alternative(
+        &mut self,
+        claim: &'a ResourceClaim,
+        wanted: Wanted<'a>,
+    ) -> Result<Alternative<'a>, AllocationError> {
+        let class = self.devices.inventory.class(wanted.class);
+        let class = class.ok_or_else(|| AllocationError::NoClass {
+            claim: ObjectKey::of(claim),
+            request: wanted.name.clone(),
+            class: wanted.class.to_owned(),
+        })?;
+        let (mut candidates, mut unavailable, mut error) = (Vec::new(), 0, None);
+        'pools: for pool in self.usable_pools(claim, &wanted)? {
+            for offer in pool.offers(self.node) {
+                self.steps.take(1)?;
+                match self.suits(claim, &wanted, class, offer) {
+                    Ok(Suits::Yes(candidate)) => candidates.push(candidate),
+                    Ok(Suits::Unavailable) => unavailable += 1,
+                    Ok(Suits::No) => {}
+                    Err(failed) if wanted.count.is_none() => return Err(failed),
+                    Err(failed) => {
+                        error = Some(failed);
+                        break 'pools;
+                    }
+                }
+            }
+        }
+        let count = match wanted.count {
+            Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
+            None => candidates.len() + unavailable,
+        };
+        Ok(Alternative {
+            wanted,
+            class,
+            count: count.max(1),
+            candidates,
+            error,
+        })
+    }
+
+    /// Nobody knows what all devices are while a pool is not complete.
+    fn usable_pools(
+        &self,
+        claim: &ResourceClaim,
+        wanted: &Wanted<'_>,
+    ) -> Result<Vec<&'a Pool>, AllocationError> {
+        let mut usable = Vec::new();
+        for pool in self.pools {
+            let state = match pool.state() {
+                PoolState::Complete { .. } => {
+                    usable.push(*pool);
+                    continue;
+                }
+                _ if wanted.count.is_some() => continue,
+                PoolState::Incomplete => "being updated",
+                PoolState::Invalid => "invalid",
+            };
+            return Err(AllocationError::PoolUnusable {
+                claim: ObjectKey::of(claim),
+                request: wanted.name.clone(),
+                pool: format!("{}/{}", pool.id.0, pool.id.1),
+                state,
+            });
+        }
+        Ok(usable)
+    }
+
+    fn usage(&self, pool: &Pool, device: &str) -> Option<&'a DeviceUsage> {
+        self.devices.claims.usage.of(&pool.id)?.get(device)
+    }
+
+    fn suits(
+        &mut self,
+        claim: &'a ResourceClaim,
+        wanted: &Wanted<'a>,
+        class: &DeviceClass,
+        offer: Offer<'a>,
+    ) -> Result<Suits<'a>, AllocationError> {
+        let usage = self.usage(offer.pool, &offer.device.name);
+        let is_taken = !wanted.admin_access
+            && usage.is_some_and(|usage| usage.exclusive > 0 || !offer.is_shareable());
+        if is_taken && wanted.count.is_some() {
+            return Ok(Suits::No);
+        }
+        let of_class = class.spec.selectors.as_deref().unwrap_or_default();
+        if !self.selects(of_class, offer, || format!("class {}", wanted.class))?
+            || !self.selects(wanted.selectors, offer, || {
+                format!("claim {}", ObjectKey::of(claim))
+            })?
+        {
+            return Ok(Suits::No);
+        }
+        let Some(capacities) = draws(offer.device, wanted.capacity, usage) else {
+            return Ok(Suits::No);
+        };
+        let constrained = constrained(claim, wanted, offer);
+        let Some(constrained) = constrained.filter(|_| !is_taken && wanted.tolerates(offer)) else {
+            return Ok(Suits::Unavailable);
+        };
+        let counters = match usage {
+            Some(_) => Vec::new(),
+            None => self.counters(offer),
+        };
+        if counters.iter().any(|draw| draw.amount > draw.available) {
+            return Ok(Suits::Unavailable);
+        }
+        Ok(Suits::Yes(Candidate {
+            offer,
+            capacities,
+            counters,
+            constrained,
+        }))
+    }
+
+    fn selects(
+        &self,
+        selectors: &[DeviceSelector],
+        offer: Offer<'_>,
+        of: impl Fn() -> String,
+    ) -> Result<bool, AllocationError> {
+        for (index, selector) in selectors.iter().enumerate() {
+            self.steps.take(1)?;
+            let expression = selector
+                .cel
+                .as_ref()
+                .map_or("", |cel| cel.expression.as_str());
+            let matches = self
+                .devices
+                .inventory
+                .selectors
+                .matches(expression, offer, self.steps);
+            if !matches.map_err(|source| AllocationError::Selector {
+                of: of(),
+                index,
+                source,
+            })? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn counters(&mut self, offer: Offer<'a>) -> Vec<Draw<CounterId<'a>>> {
+        let draws = consumption(offer.pool, offer.device).map(|(of, amount)| {
+            if !self.counters.contains_key(&of) {
+                self.count_pool(offer.pool);
+            }
+            let available = self.counters.get(&of).copied().unwrap_or(Quantity::ZERO);
+            Draw {
+                of,
+                amount,
+                available,
+            }
+        });
+        draws.collect()
+    }
+
+    /// Devices for other nodes consume the pool's counters too.
+    fn count_pool(&mut self, pool: &'a Pool) {
+        for set in pool.counter_sets() {
+            for (name, counter) in &set.counters {
+                let id = (&pool.id, set.name.as_str(), name.as_str());
+                self.counters.insert(id, amount(&counter.value));
+            }
+        }
+        for device in pool.devices() {
+            self.steps.spend(1);
+            if self.usage(pool, &device.name).is_some() {
+                for (id, amount) in consumption(pool, device) {
+                    self.counters
+                        .entry(id)
+                        .and_modify(|left| *left = *left - amount);
+                }
+            }
+        }
+    }
+}
+
+fn consumption<'a>(
+    pool: &'a Pool,
+    device: &'a Device,
+) -> impl Iterator<Item = (CounterId<'a>, Quantity)> {
+    let sets = device.consumes_counters.iter().flatten();
+    sets.flat_map(move |set| {
+        set.counters.iter().map(move |(name, counter)| {
+            let id = (&pool.id, set.counter_set.as_str(), name.as_str());
+            (id, amount(&counter.value))
+        })
+    })
+}
+
+/// None where the device lacks an attribute that a constraint is about.
+fn constrained<'a>(
+    claim: &ResourceClaim,
+    wanted: &Wanted<'_>,
+    offer: Offer<'a>,
+) -> Option<Vec<Constrained<'a>>> {
+    let all = claim
+        .spec
+        .devices
+        .iter()
+        .flat_map(|d| d.constraints.iter().flatten());
+    let own = all
+        .enumerate()
+        .filter(|(_, c)| wanted.is_among(c.requests.as_deref()));
+    let of = |(constraint, spec): (usize, &DeviceConstraint)| {
+        let name = spec
+            .match_attribute
+            .as_ref()
+            .or(spec.distinct_attribute.as_ref())?;
+        let attributes = offer.device.attributes.as_ref()?;
+        let short = || {
+            name.strip_prefix(offer.pool.id.0.as_str())?
+                .strip_prefix('/')
+        };
+        let attribute = attributes.get(name).or_else(|| attributes.get(short()?))?;
+        Some(Constrained {
+            constraint,
+            must_differ: spec.match_attribute.is_none(),
+            value: attribute_value(attribute)?,
+        })
+    };
+    own.map(of).collect()
+}

@@ -1,0 +1,115 @@
+//! How much of a device's capacities a request consumes, by the device's policies.
+//!
+//! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured/internal/incubating/consumable_capacity.go`.
+
+use component_helpers::{Quantity, QuantityFormat};
+use k8s_openapi::api::resource::v1::{
+    CapacityRequestPolicyRange, CapacityRequirements, Device, DeviceCapacity,
+};
+
+use crate::devices::usage::{DeviceUsage, amount};
+
+/// A part of a capacity or of a counter.
+#[derive(Clone, Copy, Debug)]
+pub struct Draw<K> {
+    pub of: K,
+    pub amount: Quantity,
+    /// Before this search.
+    pub available: Quantity,
+}
+
+/// What the request takes of each capacity; none if the device cannot give that.
+pub fn draws<'a>(
+    device: &'a Device,
+    wanted: Option<&CapacityRequirements>,
+    usage: Option<&DeviceUsage>,
+) -> Option<Vec<Draw<&'a str>>> {
+    let wanted = wanted.and_then(|wanted| wanted.requests.as_ref());
+    let has = |name: &String| {
+        device
+            .capacity
+            .as_ref()
+            .is_some_and(|all| all.contains_key(name))
+    };
+    if !wanted.into_iter().flatten().all(|(name, _)| has(name)) {
+        return None;
+    }
+    let draws = device.capacity.iter().flatten().map(|(name, capacity)| {
+        let asked = wanted.and_then(|wanted| wanted.get(name)).map(amount);
+        let used = usage.and_then(|usage| usage.consumed.get(name)).copied();
+        let draw = Draw {
+            of: name.as_str(),
+            amount: consumed(asked, capacity)?,
+            available: amount(&capacity.value) - used.unwrap_or(Quantity::ZERO),
+        };
+        (draw.amount <= draw.available).then_some(draw)
+    });
+    draws.collect()
+}
+
+/// The amount rounded up to what the policy allows; none if it allows nothing so large.
+fn consumed(asked: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
+    let policy = capacity.request_policy.as_ref();
+    let Some(asked) = asked else {
+        let default = policy.and_then(|policy| policy.default.as_ref());
+        return Some(amount(default.unwrap_or(&capacity.value)));
+    };
+    if let Some(range) = policy.and_then(|policy| policy.valid_range.as_ref()) {
+        return in_range(asked, range);
+    }
+    match policy.and_then(|policy| policy.valid_values.as_deref()) {
+        Some(values @ [_, ..]) => values.iter().map(amount).find(|value| asked <= *value),
+        _ => Some(asked),
+    }
+}
+
+fn in_range(asked: Quantity, range: &CapacityRequestPolicyRange) -> Option<Quantity> {
+    let min = amount(&range.min);
+    let step = range.step.as_ref().map(|step| amount(step).value());
+    let rounded = match step.filter(|step| *step > 0) {
+        _ if asked <= min => min,
+        None => asked,
+        Some(step) => {
+            let above = asked.value().checked_sub(min.value())?;
+            let steps = above.checked_add(step - 1)? / step;
+            let value = steps.checked_mul(step)?.checked_add(min.value())?;
+            Quantity::from_integer(value, QuantityFormat::BinarySi)
+        }
+    };
+    let is_allowed = range.max.as_ref().is_none_or(|max| rounded <= amount(max));
+    is_allowed.then_some(rounded)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn requests_are_rounded_up_to_what_the_policy_allows() {
+        let check = |policy: &Value, asked: Option<&str>, expect: Option<&str>| {
+            let capacity = json!({"value": "8Gi", "requestPolicy": policy});
+            let capacity: DeviceCapacity = serde_json::from_value(capacity).unwrap();
+            let found = consumed(asked.map(|text| Quantity::parse(text).unwrap()), &capacity);
+            assert_eq!(
+                found.map(|q| q.to_string()).as_deref(),
+                expect,
+                "{policy} {asked:?}"
+            );
+        };
+        check(&Value::Null, None, Some("8Gi"));
+        check(&Value::Null, Some("1M"), Some("1M"));
+        let range =
+            json!({"default": "2Gi", "validRange": {"min": "1Gi", "step": "1Gi", "max": "4Gi"}});
+        check(&range, None, Some("2Gi"));
+        check(&range, Some("1"), Some("1Gi"));
+        check(&range, Some("2049Mi"), Some("3Gi"));
+        check(&range, Some("4Gi"), Some("4Gi"));
+        check(&range, Some("4097Mi"), None);
+        check(&range, Some("1e40"), None);
+        let values = json!({"default": "1Gi", "validValues": ["1Gi", "4Gi"]});
+        check(&values, Some("2Gi"), Some("4Gi"));
+        check(&values, Some("5Gi"), None);
+    }
+}

@@ -1,0 +1,315 @@
+//! What drivers offer (ResourceSlices, in pools), and the DeviceClasses that requests name.
+//!
+//! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured/internal/incubating/pools_incubating.go`.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use api_client::Change;
+use corev1_helpers::node_selector_matches;
+use k8s_openapi::api::core::v1::NodeSelector;
+use k8s_openapi::api::resource::v1::{
+    CounterSet, Device, DeviceClass, ResourceSlice, ResourceSliceSpec,
+};
+
+use super::selectors::{Matches, Selectors};
+use crate::node_info::NodeInfo;
+
+/// Every class is also an extended resource of this name.
+const IMPLICIT_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
+
+/// Driver and name.
+pub type PoolId = (String, String);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    pools: HashMap<PoolId, Pool>,
+    /// Pools and the number of their slices that name the node; under the empty name, those that name none.
+    by_node: HashMap<String, BTreeMap<PoolId, usize>>,
+    classes: HashMap<String, Arc<DeviceClass>>,
+    by_extended_name: HashMap<String, Arc<DeviceClass>>,
+    pub selectors: Selectors,
+}
+
+/// The slices of a pool, of all generations.
+#[derive(Debug, Default)]
+pub struct Pool {
+    pub id: PoolId,
+    slices: BTreeMap<String, Slice>,
+    generation: i64,
+    state: OnceCell<PoolState>,
+}
+
+/// Only a complete pool is allocated from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PoolState {
+    Complete {
+        has_binding_conditions: bool,
+    },
+    /// The driver is still writing its slices.
+    Incomplete,
+    /// Names stand twice, or devices consume counters that are not there.
+    Invalid,
+}
+
+#[derive(Debug)]
+pub struct Slice {
+    object: Arc<ResourceSlice>,
+    pub matches: Matches,
+}
+
+/// One device on offer.
+#[derive(Clone, Copy)]
+pub struct Offer<'a> {
+    pub pool: &'a Pool,
+    pub slice: &'a Slice,
+    /// In the slice.
+    pub index: usize,
+    pub device: &'a Device,
+}
+
+/// From which nodes something can be used.
+#[derive(Clone, Copy)]
+pub enum Reach<'a> {
+    Node(&'a str),
+    Selected(&'a NodeSelector),
+    All,
+}
+
+impl<'a> Reach<'a> {
+    fn new(name: Option<&'a str>, selector: Option<&'a NodeSelector>) -> Self {
+        match (name.filter(|name| !name.is_empty()), selector) {
+            (Some(name), _) => Self::Node(name),
+            (None, Some(selector)) => Self::Selected(selector),
+            (None, None) => Self::All,
+        }
+    }
+
+    fn includes(self, node: &NodeInfo) -> bool {
+        match self {
+            Self::Node(name) => name == node.name,
+            Self::Selected(selector) => node_selector_matches(selector, &node.name, node.labels()),
+            Self::All => true,
+        }
+    }
+}
+
+impl<'a> Offer<'a> {
+    pub fn reach(self) -> Reach<'a> {
+        let device = self.device;
+        match self.slice.spec().per_device_node_selection {
+            Some(true) => Reach::new(device.node_name.as_deref(), device.node_selector.as_ref()),
+            _ => self.slice.reach(),
+        }
+    }
+
+    pub fn is_shareable(self) -> bool {
+        self.device.allow_multiple_allocations == Some(true)
+    }
+}
+
+impl Slice {
+    fn spec(&self) -> &ResourceSliceSpec {
+        &self.object.spec
+    }
+
+    pub fn devices(&self) -> &[Device] {
+        self.spec().devices.as_deref().unwrap_or_default()
+    }
+
+    fn reach(&self) -> Reach<'_> {
+        let spec = self.spec();
+        Reach::new(spec.node_name.as_deref(), spec.node_selector.as_ref())
+    }
+}
+
+impl Pool {
+    /// The slices of the newest generation, by name.
+    fn current(&self) -> impl Iterator<Item = &Slice> {
+        let slices = self.slices.values();
+        slices.filter(|slice| slice.spec().pool.generation == self.generation)
+    }
+
+    pub fn devices(&self) -> impl Iterator<Item = &Device> {
+        self.current().flat_map(Slice::devices)
+    }
+
+    pub fn counter_sets(&self) -> impl Iterator<Item = &CounterSet> {
+        self.current()
+            .flat_map(|slice| slice.spec().shared_counters.iter().flatten())
+    }
+
+    /// The devices that can be used from the node.
+    pub fn offers<'a>(&'a self, node: &NodeInfo) -> impl Iterator<Item = Offer<'a>> {
+        let slices = self.current().filter(|slice| slice.reach().includes(node));
+        let offers = slices.flat_map(move |slice| {
+            let devices = slice.devices().iter().enumerate();
+            devices.map(move |(index, device)| Offer {
+                pool: self,
+                slice,
+                index,
+                device,
+            })
+        });
+        offers.filter(|offer| {
+            offer.slice.spec().per_device_node_selection != Some(true)
+                || offer.reach().includes(node)
+        })
+    }
+
+    pub fn state(&self) -> PoolState {
+        *self.state.get_or_init(|| {
+            let announced = self
+                .current()
+                .next()
+                .map(|s| s.spec().pool.resource_slice_count);
+            if announced != i64::try_from(self.current().count()).ok() {
+                return PoolState::Incomplete;
+            }
+            if !self.is_valid() {
+                return PoolState::Invalid;
+            }
+            let has_binding_conditions = self.devices().any(|d| d.binding_conditions.is_some());
+            PoolState::Complete {
+                has_binding_conditions,
+            }
+        })
+    }
+
+    fn is_valid(&self) -> bool {
+        let (mut names, mut sets) = (HashSet::new(), HashMap::new());
+        let mut consumed = self
+            .devices()
+            .flat_map(|d| d.consumes_counters.iter().flatten());
+        self.devices().all(|device| names.insert(&device.name))
+            && self
+                .counter_sets()
+                .all(|set| sets.insert(&set.name, &set.counters).is_none())
+            && consumed.all(|consumed| {
+                let set = sets.get(&consumed.counter_set);
+                set.is_some_and(|set| consumed.counters.keys().all(|name| set.contains_key(name)))
+            })
+    }
+
+    fn slices_changed(&mut self) {
+        let generations = self
+            .slices
+            .values()
+            .map(|slice| slice.spec().pool.generation);
+        self.generation = generations.max().unwrap_or(0);
+        self.state.take();
+    }
+}
+
+/// The pool, the node (or nothing) and the name of a slice.
+fn place(slice: &ResourceSlice) -> (PoolId, String, String) {
+    let spec = &slice.spec;
+    (
+        (spec.driver.clone(), spec.pool.name.clone()),
+        spec.node_name.clone().unwrap_or_default(),
+        slice.metadata.name.clone().unwrap_or_default(),
+    )
+}
+
+impl Inventory {
+    /// The pools with devices for the node, by name; those whose devices must first be attached come last.
+    pub fn pools_on(&self, node: &NodeInfo) -> Vec<&Pool> {
+        let near = [node.name.as_str(), ""]
+            .into_iter()
+            .filter_map(|name| self.by_node.get(name));
+        let ids: BTreeSet<&PoolId> = near.flat_map(BTreeMap::keys).collect();
+        let pools = ids.into_iter().filter_map(|id| self.pools.get(id));
+        let mut pools: Vec<&Pool> = pools
+            .filter(|pool| pool.offers(node).next().is_some())
+            .collect();
+        pools.sort_by_key(|pool| {
+            pool.state()
+                == PoolState::Complete {
+                    has_binding_conditions: true,
+                }
+        });
+        pools
+    }
+
+    pub fn class(&self, name: &str) -> Option<&DeviceClass> {
+        self.classes.get(name).map(Arc::as_ref)
+    }
+
+    /// The name of the class whose devices stand for an extended resource.
+    pub fn class_of_resource(&self, resource: &str) -> Option<&str> {
+        let class = match resource.strip_prefix(IMPLICIT_PREFIX) {
+            Some(name) => self.classes.get(name),
+            None => self.by_extended_name.get(resource),
+        };
+        class?.metadata.name.as_deref()
+    }
+
+    pub fn class_changed(&mut self, change: &Change<DeviceClass>) {
+        let name = change.object().metadata.name.clone().unwrap_or_default();
+        match change {
+            Change::Applied { new, .. } => self.classes.insert(name, new.clone()),
+            Change::Deleted(_) => self.classes.remove(&name),
+        };
+        // Of several with one extended resource the newest wins, then the first by name.
+        let mut classes: Vec<_> = self.classes.iter().collect();
+        classes.sort_by_key(|(name, class)| {
+            let created = class
+                .metadata
+                .creation_timestamp
+                .as_ref()
+                .map(|time| time.0);
+            (created, std::cmp::Reverse(*name))
+        });
+        let named = classes.into_iter().filter_map(|(_, class)| {
+            Some((class.spec.extended_resource_name.clone()?, class.clone()))
+        });
+        self.by_extended_name = named.collect();
+    }
+
+    pub fn slice_changed(&mut self, change: &Change<ResourceSlice>) {
+        match change {
+            Change::Applied { old, new } => {
+                old.iter().for_each(|old| self.remove_slice(old));
+                self.add_slice(new.clone());
+            }
+            Change::Deleted(old) => self.remove_slice(old),
+        }
+    }
+
+    fn add_slice(&mut self, object: Arc<ResourceSlice>) {
+        let (id, node, name) = place(&object);
+        *self
+            .by_node
+            .entry(node)
+            .or_default()
+            .entry(id.clone())
+            .or_default() += 1;
+        let pool = self.pools.entry(id.clone()).or_default();
+        pool.id = id;
+        let matches = Matches::default();
+        pool.slices.insert(name, Slice { object, matches });
+        pool.slices_changed();
+    }
+
+    fn remove_slice(&mut self, object: &ResourceSlice) {
+        let (id, node, name) = place(object);
+        let (Some(pool), Some(near)) = (self.pools.get_mut(&id), self.by_node.get_mut(&node))
+        else {
+            return;
+        };
+        pool.slices.remove(&name);
+        pool.slices_changed();
+        if pool.slices.is_empty() {
+            self.pools.remove(&id);
+        }
+        match near.get_mut(&id) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(near.remove(&id)),
+        }
+        if near.is_empty() {
+            self.by_node.remove(&node);
+        }
+    }
+}

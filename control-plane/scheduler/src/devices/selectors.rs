@@ -1,0 +1,119 @@
+//! Selectors of devices in CEL. An expression is compiled once, and evaluated once for a device until its slice changes.
+//!
+//! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/cel`.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+use cel::{Activation, Budget, DeviceValue, Environment, LIMIT_PER_EVALUATION, Program};
+use k8s_openapi::api::resource::v1::DeviceAttribute;
+
+use super::allocator::Steps;
+use super::inventory::Offer;
+use super::usage::amount;
+
+/// Expressions that are remembered, as programs and by each slice. One more, and all are forgotten.
+const EXPRESSIONS_LIMIT: usize = 64;
+/// What an evaluation costs besides the expression itself.
+const STEPS_PER_DEVICE: u64 = 20;
+
+static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SelectorError {
+    #[error("CEL compile error: {0}")]
+    Compile(String),
+    #[error("CEL runtime error: {0}")]
+    Runtime(String),
+}
+
+/// What expressions have said about the devices of a slice.
+#[derive(Debug, Default)]
+pub struct Matches(RefCell<HashMap<Arc<str>, Vec<Option<bool>>>>);
+
+/// Compiled expressions.
+#[derive(Debug, Default)]
+pub struct Selectors(RefCell<HashMap<Arc<str>, Arc<Program>>>);
+
+impl Selectors {
+    pub fn matches(
+        &self,
+        expression: &str,
+        offer: Offer<'_>,
+        steps: &Steps,
+    ) -> Result<bool, SelectorError> {
+        let mut known = offer.slice.matches.0.borrow_mut();
+        if let Some(matches) = known
+            .get(expression)
+            .and_then(|devices| devices[offer.index])
+        {
+            return Ok(matches);
+        }
+        let (text, program) = self.compile(expression)?;
+        let mut budget = Budget::new(LIMIT_PER_EVALUATION);
+        let matches = evaluate(&program, offer, &mut budget);
+        steps.spend(STEPS_PER_DEVICE + LIMIT_PER_EVALUATION - budget.left());
+        let matches = matches?;
+        if known.len() >= EXPRESSIONS_LIMIT && !known.contains_key(expression) {
+            known.clear();
+        }
+        let devices = known
+            .entry(text)
+            .or_insert_with(|| vec![None; offer.slice.devices().len()]);
+        devices[offer.index] = Some(matches);
+        Ok(matches)
+    }
+
+    fn compile(&self, expression: &str) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
+        let mut programs = self.0.borrow_mut();
+        if let Some((text, program)) = programs.get_key_value(expression) {
+            return Ok((text.clone(), program.clone()));
+        }
+        let checked = ENVIRONMENT.check(expression);
+        let checked = checked.map_err(|issues| SelectorError::Compile(issues.to_string()))?;
+        let program = checked.program();
+        let program = Arc::new(program.map_err(|error| SelectorError::Compile(error.to_string()))?);
+        if programs.len() >= EXPRESSIONS_LIMIT {
+            programs.clear();
+        }
+        let text = Arc::<str>::from(expression);
+        programs.insert(text.clone(), program.clone());
+        Ok((text, program))
+    }
+}
+
+/// None for a type that this version does not know.
+pub fn attribute_value(attribute: &DeviceAttribute) -> Option<DeviceValue<'_>> {
+    let text = attribute.string.as_deref().map(DeviceValue::String);
+    text.or(attribute.version.as_deref().map(DeviceValue::Version))
+        .or(attribute.int.map(DeviceValue::Int))
+        .or(attribute.bool.map(DeviceValue::Bool))
+}
+
+fn evaluate(
+    program: &Program,
+    offer: Offer<'_>,
+    budget: &mut Budget,
+) -> Result<bool, SelectorError> {
+    let runtime = |error: cel::Error| SelectorError::Runtime(error.to_string());
+    let attributes = offer.device.attributes.iter().flatten();
+    let attributes: Vec<_> = attributes
+        .filter_map(|(name, attribute)| Some((name.as_str(), attribute_value(attribute)?)))
+        .collect();
+    let capacity = offer.device.capacity.iter().flatten();
+    let capacity: Vec<_> = capacity
+        .map(|(name, capacity)| {
+            (
+                name.as_str(),
+                DeviceValue::Quantity(amount(&capacity.value)),
+            )
+        })
+        .collect();
+    let (driver, _) = &offer.pool.id;
+    let device = cel::device_value(driver, offer.is_shareable(), &attributes, &capacity);
+    let activation = Activation::new().value("device", device.map_err(runtime)?);
+    let result = program.evaluate(&activation, budget).map_err(runtime)?;
+    let not_bool = || SelectorError::Runtime("CEL result could not be converted to bool".into());
+    result.as_bool().ok_or_else(not_bool)
+}

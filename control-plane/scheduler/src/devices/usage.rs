@@ -1,0 +1,65 @@
+//! Which devices are allocated, and how much of those that can be shared.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/allocateddevices.go`.
+
+use std::collections::{BTreeMap, HashMap};
+
+use api_client::devices::allocated_devices;
+use component_helpers::Quantity;
+use k8s_openapi::api::resource::v1::AllocationResult;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+
+use super::inventory::PoolId;
+
+/// By pool and name. Administrators' access is not counted.
+#[derive(Debug, Default)]
+pub struct Usage(HashMap<PoolId, HashMap<String, DeviceUsage>>);
+
+/// Of a device that is allocated at least once.
+#[derive(Debug, Default)]
+pub struct DeviceUsage {
+    pub exclusive: i64,
+    shares: i64,
+    pub consumed: BTreeMap<String, Quantity>,
+}
+
+/// One that does not parse cannot be in the store; it counts as nothing.
+pub fn amount(quantity: &ApiQuantity) -> Quantity {
+    Quantity::parse(&quantity.0).unwrap_or(Quantity::ZERO)
+}
+
+impl Usage {
+    pub fn of(&self, pool: &PoolId) -> Option<&HashMap<String, DeviceUsage>> {
+        self.0.get(pool)
+    }
+
+    /// Counts an allocation in (1) or out (-1).
+    pub fn count(&mut self, allocation: Option<&AllocationResult>, sign: i64) {
+        let results = allocation.into_iter().flat_map(allocated_devices);
+        for result in results.filter(|result| result.admin_access != Some(true)) {
+            let id = (result.driver.clone(), result.pool.clone());
+            let pool = self.0.entry(id.clone()).or_default();
+            let device = pool.entry(result.device.clone()).or_default();
+            match result.share_id {
+                Some(_) => device.shares += sign,
+                None => device.exclusive += sign,
+            }
+            for (name, quantity) in result.consumed_capacity.iter().flatten() {
+                let sum = device
+                    .consumed
+                    .entry(name.clone())
+                    .or_insert(Quantity::ZERO);
+                *sum = match sign > 0 {
+                    true => *sum + amount(quantity),
+                    false => *sum - amount(quantity),
+                };
+            }
+            if device.exclusive == 0 && device.shares == 0 {
+                pool.remove(&result.device);
+            }
+            if pool.is_empty() {
+                self.0.remove(&id);
+            }
+        }
+    }
+}
