@@ -3,10 +3,13 @@
 //! | Module | Does |
 //! |---|---|
 //! | `watch` | the stream of policies, pods and namespaces from a master |
-//! | `cluster` | the node's copy of them, and which pod has which address |
+//! | `cluster` | the node's copy of them |
+//! | `owners` | which pod has which address |
 //! | `sandboxes` | the addresses and bridge ports that the container runtime has recorded |
 //! | `rules` | the table `inet xebec-policy`: who may connect to whom |
+//! | `sets` | the addresses that its selectors and named ports stand for |
 //! | `binding` | the table `bridge xebec-policy`: a pod sends only as itself, and only through the routing layer |
+//! | `plan` | both tables, changed in place |
 //! | `gate` | what the agent sees: pods wait here for their rules |
 //! | `enforce` | the loop that keeps the kernel equal to all this |
 //!
@@ -16,9 +19,13 @@ mod binding;
 mod cluster;
 mod enforce;
 mod gate;
+mod names;
+mod owners;
+mod plan;
 mod ranges;
 mod rules;
 mod sandboxes;
+mod sets;
 #[cfg(test)]
 mod tests;
 mod watch;

@@ -39,7 +39,30 @@ pub(crate) struct Ruleset {
     pub(crate) chains: BTreeMap<String, Chain>,
 }
 
+/// The parts of a table that a change concerns.
+#[derive(Debug, Default)]
+pub(crate) struct Edit {
+    pub(crate) before: Ruleset,
+    pub(crate) after: Ruleset,
+}
+
 impl Ruleset {
+    /// Adds what it lacks: chains, sets, and the elements of the sets that `with_elements` picks.
+    pub(crate) fn extend(&mut self, from: &Ruleset, with_elements: impl Fn(&str) -> bool) {
+        for (name, chain) in &from.chains {
+            let entry = self.chains.entry(name.clone());
+            entry.or_insert_with(|| chain.clone());
+        }
+        for (name, set) in &from.sets {
+            if !self.sets.contains_key(name) {
+                self.set(set.kind, name, &set.specification);
+            }
+            for (key, value) in set.elements.iter().filter(|_| with_elements(name)) {
+                self.element(name, key.clone(), value.clone());
+            }
+        }
+    }
+
     pub(crate) fn set(&mut self, kind: &'static str, name: &str, specification: &str) {
         let set = Set {
             kind,

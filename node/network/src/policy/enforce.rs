@@ -17,13 +17,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Cluster, Saved};
 use super::gate::PolicyGate;
-use super::rules::Plan;
+use super::owners::local_pods;
+use super::plan::{Difference, Plan};
 use super::sandboxes::{self, Sandbox};
 use super::watch::Event;
 use super::{BRIDGE_TABLE, FILTER_TABLE, NAME, PolicyConfig};
 use crate::checkpoint::Checkpoint;
 use crate::error::NetworkError;
-use crate::kernel::ruleset::{difference, full, steps};
+use crate::kernel::ruleset::{full, steps};
 use crate::kernel::table_watch::TableWatch;
 use crate::kernel::{conntrack, nft};
 use crate::report::{POLL_PERIOD, report};
@@ -74,19 +75,18 @@ impl Enforcer {
             }
             let is_listed = self.cluster.lock().is_some();
             let mut wake = None;
-            if let Some(steps) = self.relabel(&mut kernel, generation) {
-                if !report(check, kernel.amend(steps)).await {
-                    wake = Some(Instant::now() + POLL_PERIOD);
-                }
-            } else if is_listed || !kernel.is_inherited {
-                let plan = self.plan(&mut kernel, generation);
+            if is_listed || !kernel.is_inherited {
+                let difference = self.plan(&mut kernel, generation);
                 // A checkpoint may be missing or stale: it removes no table.
-                let is_due = is_listed || plan.is_some();
-                if is_due && !report(check, kernel.sync(plan, &self.gate)).await {
+                let is_due = is_listed || difference.is_some();
+                if is_due && !report(check, kernel.sync(difference, self)).await {
                     wake = Some(Instant::now() + POLL_PERIOD);
                 }
             }
             if wake.is_none() {
+                if !is_listed && !kernel.is_inherited {
+                    self.gate.enforced_as_known.send_replace(generation);
+                }
                 wake = self.admit(generation, &outage, check);
             }
             tokio::select! {
@@ -105,12 +105,12 @@ impl Enforcer {
         let mut cluster = self.cluster.lock();
         let before = outage.take();
         match event {
-            Event::Snapshot(state) => *cluster = Some(Cluster::new(Arc::new(state))),
+            Event::Snapshot(state) => {
+                *cluster = Some(Cluster::new(Arc::new(state), &self.config.node_name));
+            }
             Event::Changes(updates) => {
                 if let Some(cluster) = cluster.as_mut() {
-                    updates
-                        .into_iter()
-                        .for_each(|update| cluster.apply(update, &self.config.node_name));
+                    updates.into_iter().for_each(|update| cluster.apply(update));
                 }
             }
             Event::Unsupported => drop(cluster.get_or_insert_with(|| self.saved())),
@@ -122,25 +122,16 @@ impl Enforcer {
     }
 
     fn saved(&self) -> Cluster {
-        Cluster::new(self.checkpoint.load::<Saved>().unwrap_or_default().0)
+        let Saved(state) = self.checkpoint.load().unwrap_or_default();
+        Cluster::new(state, &self.config.node_name)
     }
 
-    /// The transactions, if only labels of other nodes' pods have changed since the kernel got its plan.
-    fn relabel(&self, kernel: &mut Kernel, generation: u64) -> Option<Vec<String>> {
-        let is_current = kernel.is_exact && kernel.sandboxes.as_ref()?.0 == generation;
-        let plan = kernel.plan.as_mut().filter(|_| is_current)?;
-        let mut cluster = self.cluster.lock();
-        let cluster = cluster.as_mut()?;
-        let relabelled = std::mem::take(cluster.relabelled.as_mut()?);
-        let [before, after] = plan.relabel(cluster, &relabelled);
-        Some(difference(FILTER_TABLE, &before, &after))
-    }
-
-    fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Plan> {
+    /// Brings the kernel's plan up to date. None for a cluster without policies.
+    fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Difference> {
         let (mut listed, mut saved) = (self.cluster.lock(), None);
         let cluster = (listed.as_mut()).unwrap_or_else(|| saved.insert(self.saved()));
         if cluster.state.policies.is_empty() {
-            kernel.sandboxes = None;
+            (kernel.sandboxes, cluster.changes) = (None, None);
             return None;
         }
         let own = self.gate.own.borrow().newest_last();
@@ -149,7 +140,10 @@ impl Enforcer {
             let results = self.config.cni_results.as_deref();
             (generation, results.map(sandboxes::read).unwrap_or_default())
         });
-        Plan::new(cluster, &own, sandboxes, &self.config)
+        let local = local_pods(cluster, &own, sandboxes);
+        kernel.is_exact &= kernel.plan.is_some();
+        let plan = kernel.plan.get_or_insert_default();
+        Some(plan.update(cluster, local, sandboxes, &self.config))
     }
 
     /// Lets the pods up to `generation` start if the policies are known; or says when to look again.
@@ -175,8 +169,9 @@ impl Enforcer {
 
 /// What is known of the kernel's tables.
 struct Kernel {
-    /// The last plan that was applied.
     plan: Option<Plan>,
+    /// The addresses whose tracked connections must end once the plan is applied.
+    vacated: BTreeSet<IpAddr>,
     /// Whether the tables are exactly that plan; without one, whether they are absent.
     is_exact: bool,
     /// Whether they are as a former run has left them.
@@ -197,6 +192,7 @@ impl Kernel {
         let bridge = nft::has_rules(BRIDGE_TABLE, "from-pods", "vmap").await;
         Kernel {
             plan: None,
+            vacated: BTreeSet::new(),
             is_exact: !filter && !bridge,
             is_inherited: filter && bridge,
             watch,
@@ -223,32 +219,29 @@ impl Kernel {
         }
     }
 
-    async fn sync(&mut self, plan: Option<Plan>, gate: &PolicyGate) -> Result<(), NetworkError> {
+    async fn sync(
+        &mut self,
+        change: Option<Difference>,
+        of: &Enforcer,
+    ) -> Result<(), NetworkError> {
         let was_exact = std::mem::take(&mut self.is_exact);
-        match &plan {
-            Some(new) => self.write(new, was_exact).await?,
-            None => {
-                self.watch = None;
-                if !was_exact || self.plan.is_some() {
-                    remove_rules().await?;
-                }
+        if let Some(mut change) = change {
+            self.vacated.append(&mut change.vacated);
+            if let Some(counters) = change.counters.take() {
+                *of.gate.counters.lock() = counters;
+            }
+            let change = Some(change).filter(|_| was_exact);
+            self.write(change, &of.config).await?;
+            forget_connections(std::mem::take(&mut self.vacated)).await;
+        } else {
+            self.watch = None;
+            of.gate.counters.lock().clear();
+            if self.plan.take().is_some() || !was_exact {
+                remove_rules().await?;
             }
         }
-        if let (Some(old), Some(new)) = (&self.plan, &plan) {
-            forget_former_owners(old, new).await;
-        }
-        *gate.counters.lock() = plan.iter().flat_map(|new| new.counters.clone()).collect();
-        (self.plan, self.is_exact, self.is_inherited) = (plan, true, false);
+        (self.is_exact, self.is_inherited) = (true, false);
         // The watch will report what was just done: that is no reason for another round.
-        self.notice_own_changes();
-        Ok(())
-    }
-
-    /// Applies what the plan has already. After a failure all rules are replaced.
-    async fn amend(&mut self, steps: Vec<String>) -> Result<(), NetworkError> {
-        self.is_exact = false;
-        self.apply(steps.into_iter()).await?;
-        self.is_exact = true;
         self.notice_own_changes();
         Ok(())
     }
@@ -261,14 +254,18 @@ impl Kernel {
         }
     }
 
-    /// Each transaction changes both tables.
-    async fn write(&mut self, new: &Plan, was_exact: bool) -> Result<(), NetworkError> {
+    /// Each transaction changes both tables. Without a `change`, they are replaced.
+    async fn write(
+        &mut self,
+        change: Option<Difference>,
+        config: &PolicyConfig,
+    ) -> Result<(), NetworkError> {
         if self.watch.is_none() {
             self.watch = Some(TableWatch::new(&[NAME])?);
         }
-        if let Some(old) = self.plan.as_ref().filter(|_| was_exact) {
-            let filter = steps(FILTER_TABLE, &old.filter, &new.filter);
-            let bridge = steps(BRIDGE_TABLE, &old.bridge, &new.bridge);
+        if let Some(Difference { filter, bridge, .. }) = change {
+            let filter = steps(FILTER_TABLE, &filter.before, &filter.after);
+            let bridge = steps(BRIDGE_TABLE, &bridge.before, &bridge.after);
             let both = filter.into_iter().zip(bridge).map(|(a, b)| a + &b);
             match self.apply(both.filter(|step| !step.is_empty())).await {
                 Ok(()) => return Ok(()),
@@ -277,8 +274,11 @@ impl Kernel {
                 }
             }
         }
-        let whole = full(FILTER_TABLE, &new.filter) + &full(BRIDGE_TABLE, &new.bridge);
-        self.apply([whole].into_iter()).await
+        let whole = self.plan.as_ref().map(|plan| {
+            let (filter, bridge) = plan.tables(config);
+            full(FILTER_TABLE, &filter) + &full(BRIDGE_TABLE, bridge)
+        });
+        self.apply(whole.into_iter()).await
     }
 
     async fn apply(&mut self, steps: impl Iterator<Item = String>) -> Result<(), NetworkError> {
@@ -291,11 +291,8 @@ impl Kernel {
 }
 
 /// Tracked connections pass without being evaluated, so those of a pod must end before another pod has its address.
-async fn forget_former_owners(old: &Plan, new: &Plan) {
-    let owners = old.owners.iter();
-    let left = owners.filter(|(ip, uid)| new.owners.get(ip) != Some(uid));
-    let left: BTreeSet<IpAddr> = left.map(|(ip, _)| *ip).collect();
-    if left.is_empty() || (old.counters.is_empty() && new.counters.is_empty()) {
+async fn forget_connections(left: BTreeSet<IpAddr>) {
+    if left.is_empty() {
         return;
     }
     let deleted = tokio::task::spawn_blocking(move || conntrack::delete_flows_of(&left)).await;

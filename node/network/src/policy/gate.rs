@@ -63,6 +63,8 @@ pub struct PolicyGate {
     pub(super) own: watch::Sender<OwnPods>,
     /// The generation of `own` that the kernel has.
     pub(super) enforced: watch::Sender<u64>,
+    /// The same, by the policies that were last known: also while no master has answered.
+    pub(super) enforced_as_known: watch::Sender<u64>,
     pub(super) counters: Mutex<Counters>,
 }
 
@@ -98,13 +100,25 @@ impl PolicyGate {
 
     /// Waits until the kernel has the rules for the pod as it was last handed in. One that never was has none to wait for.
     pub async fn wait(&self, uid: &str) -> Result<(), NotEnforced> {
+        self.wait_for(uid, &self.enforced).await
+    }
+
+    /// As [`Self::wait`], for a pod that must start without a master too.
+    pub async fn wait_for_last_known(&self, uid: &str) -> Result<(), NotEnforced> {
+        tokio::select! {
+            enforced = self.wait(uid) => enforced,
+            enforced = self.wait_for(uid, &self.enforced_as_known) => enforced,
+        }
+    }
+
+    async fn wait_for(&self, uid: &str, enforced: &watch::Sender<u64>) -> Result<(), NotEnforced> {
         let needed = self
             .own
             .borrow()
             .pods
             .get(uid)
             .map_or(0, |pod| pod.generation);
-        let mut enforced = self.enforced.subscribe();
+        let mut enforced = enforced.subscribe();
         let reached = enforced.wait_for(|generation| *generation >= needed);
         match tokio::time::timeout(WAIT_TIMEOUT, reached).await {
             Ok(Ok(_)) => Ok(()),

@@ -10,19 +10,17 @@ use std::net::IpAddr;
 use network_policy::{
     Direction, Key, NamedPort, Peer, Pod, Policy, Port, Ports, Protocol, Rule, State,
 };
-use sha2::{Digest, Sha256};
 
-use super::cluster::{Cluster, Owners, Selections, select};
-use super::sandboxes::Sandbox;
-use super::{PolicyConfig, binding, ranges};
+use super::names::{hash, identifier, word};
+use super::owners::Owners;
+use super::sets::AddressSet;
+use super::{PolicyConfig, ranges};
 use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::pod_network::BRIDGE;
 
 const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-/// How much of a policy's name goes into the names of its chain and counter, which the kernel limits to 255 bytes.
-const NAME_LENGTH: usize = 100;
 /// In the forward hook too, where `br_netfilter` shows it. What was routed has a lower hop limit.
 const NEIGHBOR_DISCOVERY: &str =
     "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
@@ -30,177 +28,98 @@ const NEIGHBOR_DISCOVERY: &str =
 /// The policy and direction that each counter stands for.
 pub(super) type Counters = BTreeMap<String, (Key, Direction)>;
 
-/// All that the kernel is given.
-#[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) filter: Ruleset,
-    pub(super) bridge: Ruleset,
-    pub(super) counters: Counters,
-    /// The uid for each address of a pod.
-    pub(super) owners: HashMap<IpAddr, String>,
+/// The hooks, and the maps that lead from them to pods, without elements.
+pub(super) fn base(config: &PolicyConfig) -> Ruleset {
+    let from_pod = match config.cni_results {
+        Some(_) => format!("iifname \"{BRIDGE}\" "),
+        None => String::new(),
+    };
+    let mut base = Ruleset::default();
+    let hooks = [
+        ("forward", Direction::Egress, "saddr"),
+        ("forward", Direction::Ingress, "daddr"),
+        ("input", Direction::Egress, "saddr"),
+    ];
+    for (hook, direction, end) in hooks {
+        let known = "ct state established,related accept";
+        let mut rules = vec![known.to_owned(), NEIGHBOR_DISCOVERY.to_owned()];
+        for family in &config.families {
+            let (ip, kind) = (family.nft(), family.nft_type());
+            let (map, hairpins) = (format!("{direction}-{ip}"), format!("hairpins-{ip}"));
+            base.set("map", &map, &format!("type {kind} : verdict;"));
+            base.set("set", &hairpins, &format!("type {kind} . {kind};"));
+            // A pod cannot block access to itself.
+            rules.push(format!(
+                "{from_pod}{ip} saddr . {ip} daddr @{hairpins} accept"
+            ));
+            rules.push(format!("{ip} {end} vmap @{map}"));
+        }
+        // After the proxy has refused connections to Services without endpoints.
+        let specification = format!("type filter hook {hook} priority 10; policy accept;");
+        base.hook(&format!("{hook}-{direction}"), &specification, rules);
+    }
+    base
 }
 
-impl Plan {
-    /// None for a cluster without policies. `own` are the pods that the agent runs, the newest last.
-    pub(super) fn new(
-        cluster: &mut Cluster,
-        own: &[std::sync::Arc<Pod>],
-        sandboxes: &[Sandbox],
-        config: &PolicyConfig,
-    ) -> Option<Plan> {
-        let known = std::mem::take(&mut cluster.selections);
-        let state = Some(&*cluster.state).filter(|state| !state.policies.is_empty())?;
-        let owners = Owners::new(state, own, sandboxes, &config.node_name);
+/// The rules for one namespace's pods on this node. Namespaces share the base and the sets of addresses, and nothing else.
+#[derive(Debug, Default)]
+pub(super) struct NamespaceRules {
+    /// With the base, and without the sets of addresses.
+    pub(super) filter: Ruleset,
+    /// By name.
+    pub(super) sets: BTreeMap<String, AddressSet>,
+    pub(super) counters: Counters,
+    pub(super) isolated: BTreeSet<(IpAddr, Direction)>,
+}
+
+impl NamespaceRules {
+    /// None if no pod is isolated.
+    pub(super) fn new(namespace: &str, owners: Owners<'_>, config: &PolicyConfig) -> Option<Self> {
+        let state = &*owners.cluster.state;
+        let first = state.policies.range(Key::new(namespace, "")..).next();
+        first.filter(|(key, _)| key.namespace == namespace)?;
         let mut builder = Builder {
             state,
-            owners: &owners,
             config,
-            known,
-            used: Selections::new(),
             chains: HashMap::new(),
-            plan: Plan::default(),
+            rules: NamespaceRules::default(),
         };
-        let isolated = builder.isolate_pods(sandboxes);
-        let mut plan = builder.plan;
-        cluster.selections = builder.used;
-        plan.bridge = binding::rules(sandboxes, &isolated);
-        plan.owners = owners.by_address();
-        cluster.relabelled = Some(Vec::new());
-        Some(plan)
-    }
-
-    /// Follows changes of other nodes' pods' labels without computing all rules. Gives the elements concerned, before and after.
-    pub(super) fn relabel(
-        &mut self,
-        cluster: &Cluster,
-        relabelled: &[(Key, Peer)],
-    ) -> [Ruleset; 2] {
-        let mut elements = BTreeMap::new();
-        for (key, peer) in relabelled {
-            let Some(pod) = cluster.state.pods.get(key) else {
-                continue;
-            };
-            for ip in pod
-                .ips
-                .iter()
-                .filter(|ip| self.owners.get(ip) == Some(&pod.uid))
-            {
-                let element = (peer_set_name(peer, IpFamily::of(*ip)), ip.to_string());
-                elements.insert(element, cluster.state.peer_selects(peer, pod));
+        builder.rules.filter = base(config);
+        for (ip, local) in owners.local {
+            if local.namespace == namespace && config.families.contains(&IpFamily::of(*ip)) {
+                builder.isolate(*ip, local.pod.as_ref());
             }
         }
-        let [mut before, mut after] = [Ruleset::default(), Ruleset::default()];
-        for ((name, address), is_member) in elements {
-            // There is none for a family that the cluster lacks.
-            let Some(set) = self.filter.sets.get_mut(&name) else {
-                continue;
-            };
-            let was_member = match is_member {
-                true => set.elements.insert(address.clone(), String::new()),
-                false => set.elements.remove(&address),
-            };
-            for (part, has) in [(&mut before, was_member.is_some()), (&mut after, is_member)] {
-                if !part.sets.contains_key(&name) {
-                    part.set(set.kind, &name, &set.specification);
-                }
-                if has {
-                    part.element(&name, address.clone(), String::new());
-                }
-            }
-        }
-        [before, after]
+        Some(builder.rules).filter(|rules| !rules.isolated.is_empty())
     }
-}
-
-fn peer_set_name(peer: &Peer, family: IpFamily) -> String {
-    format!("pods-{}-{}", family.nft(), hash(&format!("{peer:?}")))
 }
 
 struct Builder<'a> {
     state: &'a State,
-    owners: &'a Owners<'a>,
     config: &'a PolicyConfig,
-    /// Those of the last plan; what this one needs moves to `used`.
-    known: Selections,
-    used: Selections,
     /// The chain and the counter of each policy so far.
     chains: HashMap<(&'a Key, Direction), (String, String)>,
-    plan: Plan,
+    rules: NamespaceRules,
 }
 
 impl<'a> Builder<'a> {
-    /// Says which addresses are isolated.
-    fn isolate_pods(&mut self, sandboxes: &[Sandbox]) -> BTreeSet<(IpAddr, Direction)> {
-        self.hooks();
-        let mut isolated = BTreeSet::new();
-        let uids: BTreeSet<&str> = self.owners.local.values().copied().collect();
-        for uid in uids {
-            let pod = self.owners.pods.get(uid).copied();
-            let policies: Vec<&Policy> = match pod {
-                Some(pod) => self.state.policies_of(pod).collect(),
-                None => Vec::new(),
+    fn isolate(&mut self, ip: IpAddr, pod: Option<&'a Pod>) {
+        let state = self.state;
+        let policies: Option<Vec<_>> = pod.map(|pod| state.policies_of(pod).collect());
+        for direction in DIRECTIONS {
+            let verdict = match &policies {
+                Some(policies) => match self.pod_chain(policies, direction) {
+                    Some(chain) => format!("goto {chain}"),
+                    None => continue,
+                },
+                // Its labels are not known: any policy of its namespace may select it.
+                None => "drop".to_owned(),
             };
-            // Its labels are not known: any policy of its namespace may select it.
-            let is_closed = pod.is_none() && self.namespace_has_policies(uid, sandboxes);
-            for direction in DIRECTIONS {
-                let chain = self.pod_chain(&policies, direction);
-                let closed = is_closed.then(|| "drop".to_owned());
-                let Some(verdict) = chain.map(|chain| format!("goto {chain}")).or(closed) else {
-                    continue;
-                };
-                for ip in self.own_addresses(uid) {
-                    let (family, filter) = (IpFamily::of(ip).nft(), &mut self.plan.filter);
-                    let map = format!("{direction}-{family}");
-                    filter.element(&map, ip.to_string(), verdict.clone());
-                    let hairpins = format!("hairpins-{family}");
-                    filter.element(&hairpins, format!("{ip} . {ip}"), String::new());
-                    isolated.insert((ip, direction));
-                }
-            }
-        }
-        isolated
-    }
-
-    fn own_addresses(&self, uid: &str) -> Vec<IpAddr> {
-        let all = self.owners.addresses_of(uid).iter().copied();
-        all.filter(|ip| self.config.families.contains(&IpFamily::of(*ip)))
-            .collect()
-    }
-
-    fn namespace_has_policies(&self, uid: &str, sandboxes: &[Sandbox]) -> bool {
-        let mut policies = self.state.policies.keys();
-        let sandbox = sandboxes.iter().find(|sandbox| sandbox.uid == uid);
-        sandbox.is_some_and(|one| policies.any(|key| key.namespace == one.namespace))
-    }
-
-    fn hooks(&mut self) {
-        let from_pod = match self.config.cni_results {
-            Some(_) => format!("iifname \"{BRIDGE}\" "),
-            None => String::new(),
-        };
-        let filter = &mut self.plan.filter;
-        let hooks = [
-            ("forward", Direction::Egress, "saddr"),
-            ("forward", Direction::Ingress, "daddr"),
-            ("input", Direction::Egress, "saddr"),
-        ];
-        for (hook, direction, end) in hooks {
-            let known = "ct state established,related accept";
-            let mut rules = vec![known.to_owned(), NEIGHBOR_DISCOVERY.to_owned()];
-            for family in &self.config.families {
-                let (ip, kind) = (family.nft(), family.nft_type());
-                let (map, hairpins) = (format!("{direction}-{ip}"), format!("hairpins-{ip}"));
-                filter.set("map", &map, &format!("type {kind} : verdict;"));
-                filter.set("set", &hairpins, &format!("type {kind} . {kind};"));
-                // A pod cannot block access to itself.
-                rules.push(format!(
-                    "{from_pod}{ip} saddr . {ip} daddr @{hairpins} accept"
-                ));
-                rules.push(format!("{ip} {end} vmap @{map}"));
-            }
-            // After the proxy has refused connections to Services without endpoints.
-            let specification = format!("type filter hook {hook} priority 10; policy accept;");
-            filter.hook(&format!("{hook}-{direction}"), &specification, rules);
+            let (family, filter) = (IpFamily::of(ip).nft(), &mut self.rules.filter);
+            filter.element(&format!("{direction}-{family}"), ip.to_string(), verdict);
+            let hairpins = format!("hairpins-{family}");
+            filter.element(&hairpins, format!("{ip} . {ip}"), String::new());
+            self.rules.isolated.insert((ip, direction));
         }
     }
 
@@ -216,7 +135,7 @@ impl<'a> Builder<'a> {
             return None;
         }
         let rules = [jumps, counters, vec!["drop".to_owned()]].concat();
-        Some(self.plan.filter.chain(&format!("pod-{direction}"), rules))
+        Some(self.rules.filter.chain(&format!("pod-{direction}"), rules))
     }
 
     fn policy_chain(&mut self, policy: &'a Policy, direction: Direction) -> (String, String) {
@@ -239,11 +158,11 @@ impl<'a> Builder<'a> {
         let key = policy.key.to_string();
         let name = format!("{direction}-{}", identifier(&key));
         let counter = format!("denied-{name}-{}", hash(&key));
-        let plan = &mut self.plan;
-        plan.filter.set("counter", &counter, "packets 0 bytes 0");
+        let all = &mut self.rules;
+        all.filter.set("counter", &counter, "packets 0 bytes 0");
         let counted = (policy.key.clone(), direction);
-        plan.counters.insert(counter.clone(), counted);
-        let names = (plan.filter.chain(&name, rules), counter);
+        all.counters.insert(counter.clone(), counted);
+        let names = (all.filter.chain(&name, rules), counter);
         self.chains.insert((&policy.key, direction), names.clone());
         names
     }
@@ -263,7 +182,10 @@ impl<'a> Builder<'a> {
                     blocks.extend(ranges::of_block(*cidr, except));
                 }
                 (Peer::Block { .. }, _) => {}
-                _ => matches.push(format!("{end} @{}", self.peer_set(peer, family))),
+                _ => {
+                    let set = self.set(AddressSet::Peers(family, peer.clone()));
+                    matches.push(format!("{end} @{set}"));
+                }
             }
         }
         let blocks = ranges::text(blocks, |number| ranges::address(family, number));
@@ -271,23 +193,10 @@ impl<'a> Builder<'a> {
         matches
     }
 
-    /// The set of the addresses that a selector matches, which all policies with that selector share.
-    fn peer_set(&mut self, peer: &Peer, family: IpFamily) -> String {
-        let name = peer_set_name(peer, family);
-        let (filter, state) = (&mut self.plan.filter, self.state);
-        if filter.sets.contains_key(&name) {
-            return name;
-        }
-        filter.set("set", &name, &format!("type {};", family.nft_type()));
-        let (used, known) = (self.used.entry(peer.clone()), self.known.remove(peer));
-        let uids = used.or_insert_with(|| known.unwrap_or_else(|| select(state, peer)));
-        let unsent = self.owners.unsent.iter();
-        let unsent = unsent.filter(|pod| state.peer_selects(peer, pod));
-        let uids = uids.iter().chain(unsent.map(|pod| &pod.uid));
-        let ips = uids.flat_map(|uid| self.owners.addresses_of(uid));
-        for ip in ips.filter(|ip| IpFamily::of(**ip) == family) {
-            filter.element(&name, ip.to_string(), String::new());
-        }
+    /// Gives its name.
+    fn set(&mut self, set: AddressSet) -> String {
+        let name = set.name();
+        self.rules.sets.insert(name.clone(), set);
         name
     }
 
@@ -304,7 +213,8 @@ impl<'a> Builder<'a> {
                     Ports::All => matches.push(format!("meta l4proto {word}")),
                     Ports::Range(first, last) => numbers.push(((*first).into(), (*last).into())),
                     Ports::Named(name) => {
-                        let set = self.port_set(name, protocol, direction, family);
+                        let set = AddressSet::Ports(family, direction, protocol, name.clone());
+                        let set = self.set(set);
                         matches.push(format!("{} daddr . {word} dport @{set}", family.nft()));
                     }
                 }
@@ -313,36 +223,6 @@ impl<'a> Builder<'a> {
             matches.extend(numbers.map(|numbers| format!("{word} dport {numbers}")));
         }
         matches
-    }
-
-    /// The set of the addresses and numbers of a named port: of this node's pods for ingress, of all for egress.
-    fn port_set(
-        &mut self,
-        port: &str,
-        protocol: Protocol,
-        direction: Direction,
-        family: IpFamily,
-    ) -> String {
-        let (ip, word, filter) = (family.nft(), word(protocol), &mut self.plan.filter);
-        let name = format!("ports-{direction}-{ip}-{word}-{}", identifier(port));
-        if filter.sets.contains_key(&name) {
-            return name;
-        }
-        let specification = format!("type {} . inet_service;", family.nft_type());
-        filter.set("set", &name, &specification);
-        let uids: Vec<&str> = match direction {
-            Direction::Ingress => self.owners.local.values().copied().collect(),
-            Direction::Egress => self.owners.pods.keys().copied().collect(),
-        };
-        for pod in uids.iter().filter_map(|uid| self.owners.pods.get(uid)) {
-            for number in pod.ports_named(port, protocol) {
-                let ips = self.owners.addresses_of(&pod.uid).iter();
-                for ip in ips.filter(|ip| IpFamily::of(**ip) == family) {
-                    filter.element(&name, format!("{ip} . {number}"), String::new());
-                }
-            }
-        }
-        name
     }
 
     /// The built-in DNS runs on the node, but policies are written for CoreDNS: it counts as such a pod. The port is the one that the
@@ -376,23 +256,4 @@ fn covers(port: &Port, own: &NamedPort) -> bool {
             Ports::Range(first, last) => (*first..=*last).contains(&own.port),
             Ports::Named(name) => *name == own.name,
         }
-}
-
-fn word(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    }
-}
-
-/// A user's text as a part of a name in nftables.
-fn identifier(text: &str) -> String {
-    let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-./".contains(*c);
-    text.chars().filter(is_plain).take(NAME_LENGTH).collect()
-}
-
-/// Long enough that nobody finds a selector with the name of another.
-fn hash(text: &str) -> String {
-    hex::encode(&Sha256::digest(text)[..12])
 }

@@ -3,6 +3,7 @@
 mod guards;
 mod lifecycle;
 mod model;
+mod plan;
 mod speed;
 
 use std::net::{IpAddr, SocketAddr};

@@ -7,7 +7,7 @@ use network_policy::Key;
 use super::*;
 
 const CASES: u64 = 24;
-const NAMESPACES: [&str; 2] = ["a", "b"];
+pub(super) const NAMESPACES: [&str; 2] = ["a", "b"];
 const PODS: usize = 6;
 const OUTSIDER: [&str; 2] = ["192.0.2.9", "2001:db8::9"];
 /// Blocks, each with what may be excepted from it.
@@ -21,17 +21,17 @@ const BLOCKS: [(&str, [&str; 2]); 6] = [
 ];
 
 /// SplitMix64.
-struct Random(u64);
+pub(super) struct Random(pub(super) u64);
 
 impl Random {
-    fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         usize::from(((z ^ (z >> 31)) >> 48) as u16) % bound
     }
 
-    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+    pub(super) fn pick<T: Clone>(&mut self, all: &[T]) -> T {
         all[self.below(all.len())].clone()
     }
 
@@ -39,7 +39,7 @@ impl Random {
         (0..self.below(most + 1)).map(|_| one(self)).collect()
     }
 
-    fn labels(&mut self) -> Value {
+    pub(super) fn labels(&mut self) -> Value {
         self.pick(&[
             json!({}),
             json!({"x": "1"}),
@@ -84,7 +84,7 @@ impl Random {
         }
     }
 
-    fn policy(&mut self, name: &str) -> Value {
+    pub(super) fn policy(&mut self, name: &str) -> Value {
         let mut rules = |peers: &str| {
             self.list(
                 2,
@@ -101,7 +101,7 @@ impl Random {
         policy(self.pick(&NAMESPACES), name, &spec)
     }
 
-    fn pod(&mut self, index: usize) -> Value {
+    pub(super) fn pod(&mut self, index: usize) -> Value {
         let (namespace, name) = (NAMESPACES[index % 3 % 2], format!("pod-{index}"));
         let mut pod = pod(namespace, &name, &self.labels(), index / 3, index % 3 + 2);
         let named = |name| json!({"name": name, "containerPort": self.pick(&PORTS), "protocol": self.pick(&["TCP", "UDP"])});

@@ -39,7 +39,7 @@ impl Table {
         let (mut table, mut all) = (Table::default(), Ruleset::default());
         for (owner, rules) in base.chain(services).chain([host_ports]) {
             table.claim(&owner, &rules);
-            extend(&mut all, &rules, |_| true);
+            all.extend(&rules, |_| true);
         }
         (table, all)
     }
@@ -62,7 +62,7 @@ impl Table {
         }
         let mut touched = Ruleset::default();
         for rules in changes.iter().flat_map(|(_, rules)| rules) {
-            extend(&mut touched, rules, |_| true);
+            touched.extend(rules, |_| true);
         }
         let old = self.part(&touched);
         for (owner, [old, new]) in &changes {
@@ -72,7 +72,7 @@ impl Table {
         let new = self.part(&touched);
         // Endpoints leave their map after the switch, as chains do: a packet may be on its way there.
         let mut both = new.clone();
-        extend(&mut both, &old, |set| set.starts_with(ENDPOINT_MAP));
+        both.extend(&old, |set| set.starts_with(ENDPOINT_MAP));
         let table = table_name(config.family());
         let mut steps = difference(&table, &old, &both);
         steps.push(difference(&table, &both, &new).concat());
@@ -137,22 +137,5 @@ fn count_down(users: &mut HashMap<String, usize>, name: &str) {
     match users.get_mut(name) {
         Some(count) if *count > 1 => *count -= 1,
         _ => drop(users.remove(name)),
-    }
-}
-
-/// Adds what `to` lacks: chains, sets, and the elements of the sets that `with_elements` picks.
-fn extend(to: &mut Ruleset, from: &Ruleset, with_elements: impl Fn(&str) -> bool) {
-    for (name, chain) in &from.chains {
-        to.chains
-            .entry(name.clone())
-            .or_insert_with(|| chain.clone());
-    }
-    for (name, set) in &from.sets {
-        if !to.sets.contains_key(name) {
-            to.set(set.kind, name, &set.specification);
-        }
-        for (key, value) in set.elements.iter().filter(|_| with_elements(name)) {
-            to.element(name, key.clone(), value.clone());
-        }
     }
 }

@@ -1,0 +1,156 @@
+//! All that the kernel is given, changed in place. Pure.
+//!
+//! A changed policy or local pod costs the rules of its namespace, and a changed pod of another node only elements of sets.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+
+use super::cluster::{Changes, Cluster};
+use super::owners::{LocalPods, Owners};
+use super::rules::{Counters, NamespaceRules, base};
+use super::sandboxes::Sandbox;
+use super::sets::Sets;
+use super::{PolicyConfig, binding};
+use crate::kernel::ruleset::{Edit, Ruleset};
+
+/// Both tables.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// Those with isolated pods on this node.
+    namespaces: BTreeMap<String, NamespaceRules>,
+    sets: Sets,
+    local: LocalPods,
+    /// The uid for each address of a pod.
+    uids: HashMap<IpAddr, String>,
+    /// What `bridge` was made of; none at first.
+    sandboxes: Option<Vec<Sandbox>>,
+    bridge: Ruleset,
+}
+
+/// What differs between a plan and the next.
+#[derive(Debug, Default)]
+pub(super) struct Difference {
+    pub(super) filter: Edit,
+    pub(super) bridge: Edit,
+    /// None if they are the same.
+    pub(super) counters: Option<Counters>,
+    /// The addresses that their pods have left, where any pod is or was isolated.
+    pub(super) vacated: BTreeSet<IpAddr>,
+}
+
+impl Plan {
+    /// Takes the cluster's changes. `local` and `sandboxes` are whole.
+    pub(super) fn update(
+        &mut self,
+        cluster: &mut Cluster,
+        local: LocalPods,
+        sandboxes: &[Sandbox],
+        config: &PolicyConfig,
+    ) -> Difference {
+        let changes = cluster.changes.replace(Changes::default());
+        let changes = changes.filter(|_| self.sandboxes.is_some());
+        let is_partial = changes.is_some();
+        let mut changes = changes.unwrap_or_default();
+        for (one, other) in [(&self.local, &local), (&local, &self.local)] {
+            for (ip, pod) in one {
+                let is_same = is_partial && other.get(ip) == Some(pod);
+                if !is_same || changes.namespaces.contains(&pod.namespace) {
+                    changes.addresses.insert(*ip);
+                    changes.namespaces.insert(pod.namespace.clone());
+                }
+            }
+        }
+        let owners = Owners {
+            cluster,
+            local: &local,
+        };
+        let mut difference = Difference::default();
+        let (filter, was_isolating) = (&mut difference.filter, !self.namespaces.is_empty());
+        let addresses = Some(&changes.addresses).filter(|_| is_partial);
+        self.sets.follow(owners, addresses, filter);
+        if self.replace_rules(&changes.namespaces, owners, config, filter) {
+            let all = self.namespaces.values();
+            difference.counters = Some(all.flat_map(|rules| rules.counters.clone()).collect());
+        }
+        if difference.counters.is_some() || self.sandboxes.as_deref() != Some(sandboxes) {
+            difference.bridge = self.bind(sandboxes);
+        }
+        if !is_partial {
+            let all = owners.addresses().chain(self.uids.keys().copied());
+            changes.addresses.extend(all);
+        }
+        difference.vacated = self.follow_uids(&changes.addresses, owners);
+        if !was_isolating && self.namespaces.is_empty() {
+            difference.vacated.clear();
+        }
+        self.local = local;
+        difference
+    }
+
+    /// The tables `inet` and `bridge`, whole.
+    pub(super) fn tables(&self, config: &PolicyConfig) -> (Ruleset, &Ruleset) {
+        let mut filter = base(config);
+        for rules in self.namespaces.values() {
+            filter.extend(&rules.filter, |_| true);
+        }
+        self.sets.write(&mut filter);
+        (filter, &self.bridge)
+    }
+
+    /// Says whether any of the namespaces has or had rules.
+    fn replace_rules(
+        &mut self,
+        namespaces: &BTreeSet<String>,
+        owners: Owners<'_>,
+        config: &PolicyConfig,
+        edit: &mut Edit,
+    ) -> bool {
+        let (mut former, mut has_rules) = (Vec::new(), false);
+        for namespace in namespaces {
+            former.extend(self.namespaces.remove(namespace));
+            if let Some(rules) = NamespaceRules::new(namespace, owners, config) {
+                edit.after.extend(&rules.filter, |_| true);
+                for (name, set) in &rules.sets {
+                    self.sets.hold(name, set, owners, edit);
+                }
+                self.namespaces.insert(namespace.clone(), rules);
+                has_rules = true;
+            }
+        }
+        // Only now, so that a set that goes from one namespace to another stays.
+        for rules in &former {
+            edit.before.extend(&rules.filter, |_| true);
+            (rules.sets.keys()).for_each(|name| self.sets.release(name, edit));
+        }
+        let base = base(config);
+        edit.before.extend(&base, |_| true);
+        edit.after.extend(&base, |_| true);
+        has_rules || !former.is_empty()
+    }
+
+    fn bind(&mut self, sandboxes: &[Sandbox]) -> Edit {
+        let isolated = self.namespaces.values().flat_map(|rules| &rules.isolated);
+        let after = binding::rules(sandboxes, &isolated.copied().collect());
+        let before = std::mem::replace(&mut self.bridge, after.clone());
+        self.sandboxes = Some(sandboxes.to_vec());
+        Edit { before, after }
+    }
+
+    /// Gives the addresses that their pods have left.
+    fn follow_uids(
+        &mut self,
+        addresses: &BTreeSet<IpAddr>,
+        owners: Owners<'_>,
+    ) -> BTreeSet<IpAddr> {
+        let mut vacated = addresses.clone();
+        vacated.retain(|ip| {
+            let new = owners.uid(*ip);
+            let old = match new {
+                Some(uid) => self.uids.insert(*ip, uid.to_owned()),
+                None => self.uids.remove(ip),
+            };
+            old.is_some_and(|old| new != Some(&old))
+        });
+        vacated
+    }
+}

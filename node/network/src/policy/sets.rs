@@ -1,0 +1,177 @@
+//! The sets of pods' addresses that rules refer to. Pure.
+//!
+//! All policies with one selector, or one port's name, share a set. A changed pod costs one match for each set in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use network_policy::{Direction, Peer, Pod, Protocol};
+
+use super::names::{hash, identifier, word};
+use super::owners::Owners;
+use crate::family::IpFamily;
+use crate::kernel::ruleset::{Edit, Ruleset};
+
+/// What a set holds.
+#[derive(Debug, Clone)]
+pub(super) enum AddressSet {
+    /// The addresses of the pods that a selector matches.
+    Peers(IpFamily, Peer),
+    /// The addresses and numbers of a named port: of this node's pods for ingress, of all for egress.
+    Ports(IpFamily, Direction, Protocol, String),
+}
+
+/// An address, with the number of a named port.
+type Element = (IpAddr, Option<u16>);
+
+impl AddressSet {
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Peers(family, peer) => {
+                format!("pods-{}-{}", family.nft(), hash(&format!("{peer:?}")))
+            }
+            Self::Ports(family, direction, protocol, port) => {
+                let (ip, word) = (family.nft(), word(*protocol));
+                format!("ports-{direction}-{ip}-{word}-{}", identifier(port))
+            }
+        }
+    }
+
+    /// Adds it to `rules` under its `name`, with these of its elements.
+    fn write<'a>(&self, rules: &mut Ruleset, name: &str, some: impl Iterator<Item = &'a Element>) {
+        let specification = match self {
+            Self::Peers(family, _) => format!("type {};", family.nft_type()),
+            Self::Ports(family, ..) => format!("type {} . inet_service;", family.nft_type()),
+        };
+        rules.set("set", name, &specification);
+        for (ip, port) in some {
+            let key = port.map_or_else(|| ip.to_string(), |port| format!("{ip} . {port}"));
+            rules.element(name, key, String::new());
+        }
+    }
+
+    /// Adds the elements with the address `ip`, which is that of `pod`.
+    fn collect(&self, ip: IpAddr, pod: &Pod, owners: Owners<'_>, to: &mut BTreeSet<Element>) {
+        match self {
+            Self::Peers(family, _) | Self::Ports(family, ..) if *family != IpFamily::of(ip) => {}
+            Self::Peers(_, peer) => {
+                if owners.cluster.state.peer_selects(peer, pod) {
+                    to.insert((ip, None));
+                }
+            }
+            Self::Ports(_, Direction::Ingress, ..) if !owners.local.contains_key(&ip) => {}
+            Self::Ports(_, _, protocol, name) => {
+                to.extend(pod.ports_named(name, *protocol).map(|n| (ip, Some(n))));
+            }
+        }
+    }
+
+    fn elements(&self, owners: Owners<'_>) -> BTreeSet<Element> {
+        let state = &owners.cluster.state;
+        let mut candidates: Vec<IpAddr> = owners.local.keys().copied().collect();
+        match self {
+            Self::Peers(_, peer) => {
+                let namespaces: Vec<&String> = match peer {
+                    Peer::Pods { namespace, .. } => vec![namespace],
+                    Peer::Namespaces { namespaces, .. } => {
+                        let all = state.namespaces.values();
+                        let matching = all.filter(|one| namespaces.matches(&one.labels));
+                        matching.map(|one| &one.name).collect()
+                    }
+                    Peer::Any | Peer::Block { .. } => Vec::new(),
+                };
+                let pods = namespaces.into_iter().flat_map(|name| state.pods_in(name));
+                let pods = pods.filter(|pod| state.peer_selects(peer, pod));
+                candidates.extend(pods.flat_map(|pod| &pod.ips));
+            }
+            Self::Ports(_, Direction::Ingress, ..) => {}
+            Self::Ports(..) => candidates.extend(owners.cluster.remote_addresses()),
+        }
+        let mut elements = BTreeSet::new();
+        for ip in candidates {
+            if let Some(pod) = owners.pod(ip) {
+                self.collect(ip, pod, owners, &mut elements);
+            }
+        }
+        elements
+    }
+}
+
+#[derive(Debug)]
+struct Filled {
+    set: AddressSet,
+    users: usize,
+    elements: BTreeSet<Element>,
+}
+
+/// Those in use, by name.
+#[derive(Debug, Default)]
+pub(super) struct Sets(BTreeMap<String, Filled>);
+
+impl Sets {
+    pub(super) fn write(&self, rules: &mut Ruleset) {
+        for (name, filled) in &self.0 {
+            filled.set.write(rules, name, filled.elements.iter());
+        }
+    }
+
+    /// Follows what has changed at these addresses; without any, at all.
+    pub(super) fn follow(
+        &mut self,
+        owners: Owners<'_>,
+        addresses: Option<&BTreeSet<IpAddr>>,
+        edit: &mut Edit,
+    ) {
+        let pods = addresses.into_iter().flatten();
+        let pods: Vec<_> = pods
+            .filter_map(|ip| Some((*ip, owners.pod(*ip)?)))
+            .collect();
+        for (name, Filled { set, elements, .. }) in &mut self.0 {
+            let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());
+            match addresses {
+                None => (old, new) = (elements.clone(), set.elements(owners)),
+                Some(addresses) => {
+                    for ip in addresses {
+                        old.extend(elements.range((*ip, None)..=(*ip, Some(u16::MAX))));
+                    }
+                    for (ip, pod) in &pods {
+                        set.collect(*ip, pod, owners, &mut new);
+                    }
+                }
+            }
+            if old != new {
+                set.write(&mut edit.before, name, old.difference(&new));
+                set.write(&mut edit.after, name, new.difference(&old));
+                elements.retain(|element| !old.contains(element));
+                elements.extend(new);
+            }
+        }
+    }
+
+    /// Counts a user. The first one creates the set.
+    pub(super) fn hold(&mut self, name: &str, set: &AddressSet, of: Owners<'_>, edit: &mut Edit) {
+        let filled = self.0.entry(name.to_owned()).or_insert_with(|| {
+            let (set, elements) = (set.clone(), set.elements(of));
+            set.write(&mut edit.after, name, elements.iter());
+            Filled {
+                set,
+                users: 0,
+                elements,
+            }
+        });
+        filled.users += 1;
+    }
+
+    /// The last user deletes the set.
+    pub(super) fn release(&mut self, name: &str, edit: &mut Edit) {
+        let Some(filled) = self.0.get_mut(name) else {
+            return;
+        };
+        filled.users -= 1;
+        if filled.users == 0 {
+            filled.set.write(&mut edit.before, name, [].iter());
+            edit.after.sets.remove(name);
+            self.0.remove(name);
+        }
+    }
+}
