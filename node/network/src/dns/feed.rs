@@ -18,6 +18,9 @@ pub(super) const READY: &str = "ready";
 /// The first word of a line with what the process has counted.
 pub(super) const METRICS: &str = "metrics";
 
+/// How much is written at once. All Services of a large cluster are megabytes.
+const CHUNK_BYTES: usize = 32 * 1024;
+
 /// The first line from the agent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Settings {
@@ -66,6 +69,10 @@ impl<W: AsyncWrite + Unpin> Feed<W> {
         for update in changes.map(Update::Change).chain([Update::Serve { known }]) {
             serde_json::to_writer(&mut lines, &update)?;
             lines.push(b'\n');
+            if lines.len() >= CHUNK_BYTES {
+                self.to.write_all(&lines).await?;
+                lines.clear();
+            }
         }
         self.sent = services;
         self.to.write_all(&lines).await

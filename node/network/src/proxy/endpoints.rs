@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use crate::family::IpFamily;
-use crate::services::{Endpoint, ServiceInfo, ServicePort, ServiceState};
+use crate::services::{Endpoint, ServiceInfo, ServicePort, ServiceState, compact};
 
 /// The endpoints of one service port in one address family.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct PortEndpoints {
     /// On this node.
     pub(super) local: Vec<SocketAddr>,
     /// All that still serve: whoever talks to one of them may go on.
-    pub(super) serving: BTreeSet<SocketAddr>,
+    pub(super) serving: Vec<SocketAddr>,
 }
 
 /// Where the proxy runs.
@@ -46,7 +46,7 @@ pub(super) fn endpoints(
     let near = near(all.iter().map(|(_, e)| *e).filter(|e| is_ready(e)), here);
     let pick = |accept: &dyn Fn(&Endpoint) -> bool| -> Vec<SocketAddr> {
         let accepted = all.iter().filter(|(_, endpoint)| accept(endpoint));
-        accepted.map(|(address, _)| *address).collect()
+        compact(accepted.map(|(address, _)| *address))
     };
     let usable = |accept: &dyn Fn(&Endpoint) -> bool, ready: &dyn Fn(&Endpoint) -> bool| {
         let ready = pick(&|e| accept(e) && is_ready(e) && ready(e));
@@ -58,7 +58,7 @@ pub(super) fn endpoints(
     PortEndpoints {
         cluster: usable(&|_| true, &|e| near.includes(e, here)),
         local: usable(&|e| e.node.as_deref() == Some(here.node), &|_| true),
-        serving: pick(&|e| is_ready(e) || e.serving).into_iter().collect(),
+        serving: pick(&|e| is_ready(e) || e.serving),
     }
 }
 

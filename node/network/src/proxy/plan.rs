@@ -12,7 +12,7 @@ use super::endpoints::{NodeTopology, PortEndpoints, endpoints, ready_here};
 use super::udp::UdpFrontends;
 use super::{HostPort, ProxyConfig};
 use crate::family::IpFamily;
-use crate::services::{Key, ServiceInfo, ServicePort, ServiceState};
+use crate::services::{Key, ServiceInfo, ServicePort, ServiceState, compact};
 
 /// What the proxy does for all Services, or for some.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Plan {
                 port: port.clone(),
                 endpoints: endpoints(state, &service, port, here),
             });
-            plan.services.insert(service.key(), ports.collect());
+            plan.services.insert(service.key(), compact(ports));
             if service.health_check_node_port != 0 {
                 let check = HealthCheck {
                     port: service.health_check_node_port,

@@ -161,10 +161,16 @@ pub struct SliceInfo {
 }
 
 fn addresses<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<IpAddr> {
-    texts
-        .into_iter()
-        .filter_map(|text| text.parse().ok())
-        .collect()
+    compact(texts.into_iter().filter_map(|text| text.parse().ok()))
+}
+
+/// For lists that are kept: most have one or two items, and `collect` makes space for four.
+pub(crate) fn compact<T>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut all: Vec<T> = items.collect();
+    // Shrinking would keep the allocator's block.
+    let mut exact = Vec::with_capacity(all.len());
+    exact.append(&mut all);
+    exact
 }
 
 fn port_number(port: i32) -> u16 {
@@ -218,12 +224,7 @@ impl ServiceInfo {
             } else {
                 None
             },
-            ports: spec
-                .ports
-                .iter()
-                .flatten()
-                .filter_map(service_port)
-                .collect(),
+            ports: compact(spec.ports.iter().flatten().filter_map(service_port)),
             external_ips: addresses(spec.external_ips.iter().flatten()),
             load_balancer_ips,
             source_ranges: spec
@@ -276,14 +277,9 @@ impl SliceInfo {
         Some(SliceInfo {
             key: (namespace.clone(), slice.metadata.name.clone()?),
             service: (namespace, service),
-            ports: ports.collect(),
+            ports: compact(ports),
             headless: labels.contains_key(HEADLESS_LABEL),
-            endpoints: slice
-                .endpoints
-                .iter()
-                .flatten()
-                .filter_map(endpoint)
-                .collect(),
+            endpoints: compact(slice.endpoints.iter().flatten().filter_map(endpoint)),
         })
     }
 }

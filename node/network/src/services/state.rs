@@ -2,7 +2,8 @@
 //!
 //! Pure: reduced objects in, state out.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,9 +16,11 @@ use super::model::{Key, ServiceInfo, SliceInfo};
 pub struct ServiceState {
     services: BTreeMap<Key, Arc<ServiceInfo>>,
     slices: BTreeMap<Key, Arc<SliceInfo>>,
-    by_service: HashMap<Key, BTreeSet<String>>,
-    by_cluster_ip: HashMap<IpAddr, Key>,
-    by_endpoint: HashMap<IpAddr, BTreeSet<Key>>,
+    /// In the order of their names.
+    by_service: Index<Key>,
+    by_cluster_ip: HashMap<IpAddr, Arc<ServiceInfo>>,
+    /// In the order of their Services.
+    by_endpoint: Index<IpAddr>,
 }
 
 /// The state at one moment, without its indexes. It shares the objects, so it is cheap to make and to compare.
@@ -114,12 +117,7 @@ impl ServiceState {
 
     /// The slices of a Service, in the order of their names.
     pub fn slices(&self, service: &Key) -> impl Iterator<Item = &Arc<SliceInfo>> {
-        let namespace = service.0.clone();
-        self.by_service
-            .get(service)
-            .into_iter()
-            .flatten()
-            .filter_map(move |name| self.slices.get(&(namespace.clone(), name.clone())))
+        self.by_service.get(service).into_iter().flatten()
     }
 
     pub(super) fn service_of_slice(&self, slice: &Key) -> Option<&Key> {
@@ -127,7 +125,7 @@ impl ServiceState {
     }
 
     pub(crate) fn service_of_cluster_ip(&self, address: IpAddr) -> Option<&Arc<ServiceInfo>> {
-        self.services.get(self.by_cluster_ip.get(&address)?)
+        self.by_cluster_ip.get(&address)
     }
 
     /// The Services that have an address among their endpoints.
@@ -135,11 +133,12 @@ impl ServiceState {
         &self,
         address: IpAddr,
     ) -> impl Iterator<Item = &Arc<ServiceInfo>> {
-        self.by_endpoint
+        let slices = self
+            .by_endpoint
             .get(&address)
-            .into_iter()
-            .flatten()
-            .filter_map(|key| self.services.get(key))
+            .map_or(&[][..], Vec::as_slice);
+        let by_service = slices.chunk_by(|a, b| a.service == b.service);
+        by_service.filter_map(|slices| self.services.get(&slices[0].service))
     }
 
     /// Puts in a Service; says whether that changed anything.
@@ -149,10 +148,11 @@ impl ServiceState {
             return false;
         }
         self.delete_service(&key);
+        let service = Arc::new(service);
         for ip in &service.cluster_ips {
-            self.by_cluster_ip.insert(*ip, key.clone());
+            self.by_cluster_ip.insert(*ip, service.clone());
         }
-        self.services.insert(key, Arc::new(service));
+        self.services.insert(key, service);
         true
     }
 
@@ -161,7 +161,7 @@ impl ServiceState {
             return false;
         };
         for ip in &old.cluster_ips {
-            if self.by_cluster_ip.get(ip) == Some(key) {
+            if self.by_cluster_ip.get(ip) == Some(&old) {
                 self.by_cluster_ip.remove(ip);
             }
         }
@@ -178,17 +178,12 @@ impl ServiceState {
             return false;
         }
         self.delete_slice(&slice.key);
-        self.by_service
-            .entry(slice.service.clone())
-            .or_default()
-            .insert(slice.key.1.clone());
+        let slice = Arc::new(slice);
+        index(&mut self.by_service, slice.service.clone(), &slice);
         for endpoint in &slice.endpoints {
-            self.by_endpoint
-                .entry(endpoint.address)
-                .or_default()
-                .insert(slice.service.clone());
+            index(&mut self.by_endpoint, endpoint.address, &slice);
         }
-        self.slices.insert(slice.key.clone(), Arc::new(slice));
+        self.slices.insert(slice.key.clone(), slice);
         true
     }
 
@@ -196,28 +191,9 @@ impl ServiceState {
         let Some(old) = self.slices.remove(key) else {
             return false;
         };
-        let mut siblings = BTreeSet::new();
-        if let Some(names) = self.by_service.get_mut(&old.service) {
-            names.remove(&key.1);
-            siblings.clone_from(names);
-            if names.is_empty() {
-                self.by_service.remove(&old.service);
-            }
-        }
+        unindex(&mut self.by_service, &old.service, &old);
         for endpoint in &old.endpoints {
-            let elsewhere = siblings
-                .iter()
-                .filter_map(|name| self.slices.get(&(key.0.clone(), name.clone())));
-            let mut elsewhere = elsewhere.flat_map(|slice| &slice.endpoints);
-            if elsewhere.any(|other| other.address == endpoint.address) {
-                continue;
-            }
-            if let Some(services) = self.by_endpoint.get_mut(&endpoint.address) {
-                services.remove(&old.service);
-                if services.is_empty() {
-                    self.by_endpoint.remove(&endpoint.address);
-                }
-            }
+            unindex(&mut self.by_endpoint, &endpoint.address, &old);
         }
         true
     }
@@ -230,6 +206,32 @@ impl ServiceState {
     /// The keys of all slices.
     pub(crate) fn slice_keys(&self) -> Vec<Key> {
         self.slices.keys().cloned().collect()
+    }
+}
+
+/// Sorted lists, not sets: nearly all have one slice, and a `BTreeSet` makes space for eleven.
+type Index<K> = HashMap<K, Vec<Arc<SliceInfo>>>;
+
+fn position(slices: &[Arc<SliceInfo>], slice: &SliceInfo) -> Result<usize, usize> {
+    slices.binary_search_by_key(&(&slice.service, &slice.key), |s| (&s.service, &s.key))
+}
+
+fn index<K: Eq + Hash>(index: &mut Index<K>, key: K, slice: &Arc<SliceInfo>) {
+    let slices = index.entry(key).or_default();
+    if let Err(at) = position(slices, slice) {
+        slices.insert(at, slice.clone());
+    }
+}
+
+fn unindex<K: Eq + Hash>(index: &mut Index<K>, key: &K, slice: &SliceInfo) {
+    let Some(slices) = index.get_mut(key) else {
+        return;
+    };
+    if let Ok(at) = position(slices, slice) {
+        slices.remove(at);
+    }
+    if slices.is_empty() {
+        index.remove(key);
     }
 }
 
