@@ -176,6 +176,12 @@ fn mark(kubectl: &Kubectl) -> Result<()> {
         "node/node-1",
     )?;
     kubectl.run("label node node-1 disk-")?;
+    // kubectl lists first, and fails if a pod of the last rollout goes meanwhile.
+    eventually("one pod is left", WAIT_TIMEOUT, || {
+        let pods = kubectl.run("get pods -l app=hello -o name")?;
+        ensure!(pods.lines().count() == 1, "{pods}");
+        Ok(())
+    })?;
     kubectl.run("label pods -l app=hello checked=yes")?;
     kubectl.run("annotate pods -l app=hello note='by hand'")?;
     let note =
