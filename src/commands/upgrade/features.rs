@@ -9,43 +9,84 @@ use crate::version::Version;
 const V0_2: Version = Version::new(0, 2, 0);
 const V0_3: Version = Version::new(0, 3, 0);
 
-/// Since when objects take effect, where they are listed, and a field that those have which count.
+/// Whether an object counts.
+type Counts = fn(&Value) -> bool;
+
+/// Since when objects take effect, where they are listed, and which of them count.
 #[rustfmt::skip]
-const FEATURES: [(Version, &str, &str); 10] = [
-    (V0_2, "/api/v1/persistentvolumes", "/spec/claimRef"),
-    (V0_2, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", ""),
-    (V0_2, "/apis/apiregistration.k8s.io/v1/apiservices", "/spec/service/name"),
-    (V0_2, "/apis/autoscaling/v2/horizontalpodautoscalers", ""),
-    (V0_2, "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", ""),
-    (V0_2, "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", ""),
-    (V0_2, "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings", ""),
-    (V0_2, "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings", ""),
-    (V0_3, "/apis/networking.k8s.io/v1/networkpolicies", ""),
-    (V0_3, "/apis/networking.k8s.io/v1/servicecidrs", "/spec/cidrs/1"),
+const FEATURES: [(Version, &str, Counts); 13] = [
+    (V0_2, "/api/v1/persistentvolumes", |volume| has(volume, "/spec/claimRef")),
+    (V0_2, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", |_| true),
+    (V0_2, "/apis/apiregistration.k8s.io/v1/apiservices", |api| has(api, "/spec/service/name")),
+    (V0_2, "/apis/autoscaling/v2/horizontalpodautoscalers", |_| true),
+    (V0_2, "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", |_| true),
+    (V0_2, "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", |_| true),
+    (V0_2, "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings", |_| true),
+    (V0_2, "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings", |_| true),
+    (V0_3, "/apis/networking.k8s.io/v1/networkpolicies", |_| true),
+    (V0_3, "/apis/networking.k8s.io/v1/servicecidrs", has_ipv6),
+    (V0_3, "/api/v1/services", has_our_load_balancer),
+    (V0_3, "/apis/resource.k8s.io/v1/resourceclaims", |claim| has(claim, "/status/allocation")),
+    (V0_3, "/apis/resource.k8s.io/v1/resourceclaimtemplates", |_| true),
 ];
+
+/// Where the cluster's settings are.
+const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps/xebec-config";
+/// Since when settings take effect. They are stored only if they differ from their defaults.
+const SETTINGS_SINCE: [(Version, &str); 8] = [
+    (V0_3, "api-vip"),
+    (V0_3, "node-cidr-mask-size-ipv4"),
+    (V0_3, "node-cidr-mask-size-ipv6"),
+    (V0_3, "network-backend"),
+    (V0_3, "disable-kube-proxy"),
+    (V0_3, "disable-network-policy"),
+    (V0_3, "service-node-port-range"),
+    (V0_3, "load-balancer-pool"),
+];
+
+fn has(object: &Value, field: &str) -> bool {
+    object.pointer(field).is_some()
+}
+
+fn items<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+    let list = object.pointer(field).and_then(Value::as_array);
+    list.into_iter().flatten()
+}
+
+fn has_ipv6(range: &Value) -> bool {
+    items(range, "/spec/cidrs").any(|cidr| cidr.as_str().is_some_and(|cidr| cidr.contains(':')))
+}
+
+/// Such a Service has a finalizer that no older controller removes.
+fn has_our_load_balancer(service: &Value) -> bool {
+    items(service, "/status/conditions").any(|one| one["type"] == "xebec.io/LoadBalancer")
+}
+
+async fn get(client: &Client, path: &str) -> Result<Value> {
+    let request = http::Request::get(path).body(Vec::new())?;
+    Ok(client.request(request).await?)
+}
 
 /// Refuses a way back on which something would stop working.
 pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> {
+    let is_lost = |since: &Version| to < since && since <= from;
     let mut lost = Vec::new();
-    for (_, path, field) in FEATURES
-        .into_iter()
-        .filter(|(since, ..)| to < since && since <= from)
-    {
-        let list: Value = client
-            .request(http::Request::get(path).body(Vec::new())?)
-            .await?;
-        let items = list["items"].as_array().into_iter().flatten();
-        let count = items.filter(|item| item.pointer(field).is_some()).count();
+    for (_, path, counts) in FEATURES.into_iter().filter(|(since, ..)| is_lost(since)) {
+        let list = get(client, path).await?;
+        let count = items(&list, "/items").filter(|item| counts(item)).count();
         if count > 0 {
-            lost.push(format!(
-                "{} ({count})",
-                path.rsplit('/').next().unwrap_or(path)
-            ));
+            let resource = path.rsplit('/').next().unwrap_or(path);
+            lost.push(format!("{resource} ({count})"));
+        }
+    }
+    for (_, flag) in SETTINGS_SINCE.iter().filter(|(since, _)| is_lost(since)) {
+        if has(&get(client, SETTINGS).await?, &format!("/data/{flag}")) {
+            lost.push(format!("--{flag}"));
         }
     }
     ensure!(
         lost.is_empty(),
-        "Xebec {to} ignores what this cluster uses: {}; delete those objects, or add --force",
+        "Xebec {to} ignores what this cluster uses: {}; remove that, or add --force",
         lost.join(", ")
     );
     Ok(())
