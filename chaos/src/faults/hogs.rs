@@ -26,13 +26,10 @@ const LOW: &str = "low";
 const SCRIPTS: [(Kind, &str); 6] = [
     (
         Kind::HogEmptyDir,
-        "head -c 1000000000 /dev/zero >/scratch/zeros",
+        "dd if=/dev/zero bs=1M count=1000 of=/scratch/zeros",
     ),
-    (Kind::HogLayer, "head -c 1000000000 /dev/zero >/zeros"),
-    (
-        Kind::HogLogs,
-        "yes $(head -c 4000 /dev/zero | tr '\\0' x) | head -n 150000",
-    ),
+    (Kind::HogLayer, "dd if=/dev/zero bs=1M count=1000 of=/zeros"),
+    (Kind::HogLogs, "dd if=/dev/zero bs=1M count=600"),
     (
         Kind::HogInodes,
         "cd /scratch && seq 20000 | xargs touch 2>/dev/null",
