@@ -251,7 +251,7 @@ fn is_newer(node: &Node, than: &Node) -> bool {
 /// The status as a strategic merge patch. Addresses are merged by type, so they are replaced as a whole.
 fn patch(status: &NodeStatus, stored: &NodeStatus) -> Value {
     let mut patch = serde_json::to_value(status).unwrap_or_default();
-    if let Some(addresses) = patch["addresses"].as_array_mut() {
+    if let Some(addresses) = patch.get_mut("addresses").and_then(Value::as_array_mut) {
         addresses.push(json!({"$patch": "replace"}));
     }
     for (name, amount) in status::extended_changes(status, stored) {
