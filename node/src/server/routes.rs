@@ -88,7 +88,7 @@ const DISABLED: [&str; 8] = [
     "/containerLogs/",
     "/runningpods",
     "/debug/pprof/",
-    "/logs/",
+    "/logs",
 ];
 
 /// The routes of the read-only port, which asks nobody who they are.
