@@ -50,6 +50,9 @@ case ${1-} in
             echo "${limit#* }" >"$own/${limit% *}"
             limits=$((limits + 1))
         done
+        # By default all of it would weigh as much as one process beside it.
+        [ ! -e "$own/cpu.shares" ] || echo 16384 >"$own/cpu.shares"
+        [ ! -e "$own/cpu.weight" ] || echo 1600 >"$own/cpu.weight"
         echo $$ >"$own/cgroup.procs"
     done <<<"$hierarchies"
     [ $limits = 2 ] || { echo "error: the cgroup controllers memory and pids are needed" >&2; exit 1; }
