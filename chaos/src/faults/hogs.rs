@@ -67,7 +67,8 @@ struct Scene<'a> {
 
 /// Returns when the node has dealt with it, and is gone again.
 pub async fn strike(cluster: &Cluster, kind: Kind, mut random: Random) -> Result<Exhaustion> {
-    let name = format!("{kind}-{}", random.below(1_000_000));
+    // Short: it is twice in the path of containerd's socket.
+    let name = format!("c{}", random.below(100_000));
     let mut node = cluster.capped_node(&name)?;
     let scene = Scene { cluster, name };
     let outcome = scene.play(&mut node, kind, random.percent(50)).await;
