@@ -9,6 +9,7 @@ mod driver;
 pub(super) mod enforce;
 mod limit;
 mod name;
+mod private_socket;
 mod settings;
 mod systemd;
 #[cfg(test)]
@@ -46,7 +47,7 @@ enum CgroupError {
     #[error("systemd unit {slice}: {source}")]
     Systemd {
         slice: String,
-        source: Box<zbus::Error>,
+        source: private_socket::CallError,
     },
     #[error("{path} uses {used} bytes of memory; its limit of {limit} is set once it uses less")]
     InUse { path: String, used: u64, limit: u64 },

@@ -9,7 +9,7 @@ else
 fi
 
 await() {
-    for _ in $(seq 240); do
+    for _ in $(seq ${TRIES:-240}); do
         ! "$@" >/tmp/last 2>&1 || return 0
         sleep 1
     done
