@@ -16,10 +16,11 @@ const PROCESSES: u64 = 2000;
 /// Runs the agent with the pods' logs on its own disk, whose path is `$0`.
 const WITH_LOGS: &str =
     r#"mkdir -p "$0" /var/log/pods && mount --bind "$0" /var/log/pods && exec "$@""#;
-const FLAGS: [&str; 7] = [
+const FLAGS: [&str; 8] = [
     "--eviction-hard=memory.available<100Mi,nodefs.available<200Mi,nodefs.inodesFree<20%,pid.available<10%",
     "--eviction-pressure-transition-period=2s",
-    // Only eviction frees space.
+    // Only eviction stops a hog.
+    "--pod-max-pids=-1",
     "--container-log-max-size=10Gi",
     "--image-gc-high-threshold=100",
     "--minimum-image-ttl-duration=0s",
