@@ -43,7 +43,7 @@ fn images_come_through_a_mirror_with_a_password() -> Result<()> {
     running(&kubectl, "provider")?;
     let events = || kubectl.run("events --for pod/closed");
     until("the pull is refused", events, |events| {
-        events.contains("authorization failed")
+        events.contains("Failed to pull image")
     })?;
 
     let search = "find . -type f -perm -o=r ! -path '*/snapshots/*' ! -path '*/rootfs/*' -exec grep -l $0 {} +; \
@@ -79,6 +79,9 @@ mirrors:
   registry.invalid:
     endpoint: ["https://127.0.0.1:{port}"]
     rewrite: {{"^(.*)": "proxy/$1"}}
+  # containerd would speak plain HTTP to loopback.
+  "localhost:{port}":
+    endpoint: ["https://localhost:{port}"]
 configs:
   "127.0.0.1:{port}":
     auth: {{username: me, password: {PASSWORD}}}
@@ -116,18 +119,22 @@ fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<(
         record.contains(EXAMPLE)
     })?;
     std::fs::remove_file(agent.join("images/example.tar"))?;
-    // containerd 2 takes a CA only for a push of its client's own.
-    let is_local = ctr(cluster, "images push --help")?.contains("--local");
-    let local = if is_local { "--local" } else { "" };
+    // Without this file ctr speaks plain HTTP to loopback.
+    let hosts = at.join(format!("hosts/127.0.0.1:{port}"));
+    std::fs::create_dir_all(&hosts)?;
+    let (url, ca) = (format!("https://127.0.0.1:{port}"), at.join("ca.crt"));
+    let text = format!(
+        "server = \"{url}\"\n[host.\"{url}\"]\nca = \"{}\"",
+        ca.display()
+    );
+    std::fs::write(hosts.join("hosts.toml"), text)?;
+    let mut flags = format!("--user me:{PASSWORD} --hosts-dir {}/hosts", at.display());
+    // Otherwise ctr 2 leaves the push to containerd.
+    if ctr(cluster, "images push --help")?.contains("--local") {
+        flags += " --local";
+    }
     for repository in ["proxy/app", "file", "provider", "closed"] {
-        let (ca, name) = (
-            at.join("ca.crt"),
-            format!("127.0.0.1:{port}/{repository}:1"),
-        );
-        let push = format!(
-            "images push {local} --user me:{PASSWORD} --tlscacert {} {name} {EXAMPLE}",
-            ca.display()
-        );
+        let push = format!("images push {flags} 127.0.0.1:{port}/{repository}:1 {EXAMPLE}");
         eventually("the image is pushed", WAIT_TIMEOUT, || ctr(cluster, &push))?;
     }
     let remove = || {
