@@ -54,13 +54,12 @@ fn argument(syntax: Syntax, flag: &OwnFlag, access: &Access) -> Arg {
             .value_parser(check)
             .action(ArgAction::Append)
             .value_delimiter(','),
-        _ => {
-            let argument = argument.value_parser(check).allow_negative_numbers(true);
-            match default {
-                Some(default) => argument.default_value(default),
-                None => argument,
-            }
-        }
+        // Not text, so that the configuration file's `10_250` is a number.
+        Syntax::Number => argument
+            .value_parser(move |text: &str| check(text).map(drop))
+            .allow_negative_numbers(true)
+            .default_values(default),
+        _ => argument.value_parser(check).default_values(default),
     }
 }
 

@@ -60,7 +60,8 @@ impl Syntax {
         match self {
             Self::Taints if item.is_object() => {
                 let taint = fields(&["key", "value", "effect"])?;
-                Ok(format!("{}={}:{}", taint[0], taint[1], taint[2]))
+                let sign = if taint[1].is_empty() { "" } else { "=" };
+                Ok(format!("{}{sign}{}:{}", taint[0], taint[1], taint[2]))
             }
             Self::Priorities if item.is_object() => {
                 let period = fields(&["priority", SECONDS])?;

@@ -79,11 +79,10 @@ fn a_full_disk_loses_only_images_that_can_be_pulled_again() -> Result<()> {
     for (name, is_pulled) in [("unused", true), ("named", true), ("imported", false)] {
         import(&cluster, name, is_pulled)?;
     }
-    // A tenth stays free.
+    // The first round is at the start. A tenth stays free.
+    cluster.stop()?;
     let fill = "cd agent/containerd/root; fallocate -l $(($(df --output=avail . | tail -1) - 20480))K filler";
     shell(&data_dir, fill)?;
-    // The first round is at the start.
-    cluster.stop()?;
     cluster.spawn()?;
     cluster.wait_ready()?;
 
@@ -100,8 +99,5 @@ fn a_full_disk_loses_only_images_that_can_be_pulled_again() -> Result<()> {
     eventually("the metric counts it", TIMEOUT, || {
         let metrics = kubectl.run("get --raw /api/v1/nodes/node-1/proxy/metrics")?;
         contains(&metrics, deleted)
-    })?;
-    cluster.stop()?;
-    run(&mut halt, "")?.ok()?;
-    shell(&data_dir, "umount --lazy agent/containerd/root").map(drop)
+    })
 }

@@ -80,7 +80,9 @@ fn settings_take_effect_and_volumes_stay_found() -> Result<()> {
     })?;
 
     run_pod(&kubectl, "first", "old")?;
-    kubectl.run("exec first -- cp /proc/1/status /data/status")?;
+    eventually("the agent's API answers", TIMEOUT, || {
+        kubectl.run("exec first -- cp /proc/1/status /data/status")
+    })?;
     contains(
         &kubectl.run("exec first -- cat /data/status")?,
         "Seccomp:\t2",
