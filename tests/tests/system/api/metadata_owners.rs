@@ -13,8 +13,8 @@ use tests::repository;
 enum End {
     /// The code in this file, below the root.
     By(&'static str),
-    /// The same for a finalizer that the file has from a constant `FINALIZER` of another crate.
-    ByConstant(&'static str),
+    /// The same, where the file does not spell the name but has it from this constant.
+    ByConstant(&'static str, &'static str),
     /// Nobody needs to: it says what stays true as long as the object is there, and goes with it.
     WithObject,
     /// Its owner: Xebec reads it, or writes down what a user chose.
@@ -40,6 +40,7 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
 
 /// Every name with a domain, in order.
 const MARKS: &[(&str, End)] = &[
+    (".deviceclass.resource.k8s.io/devices", NoMark),
     (
         "alpha.kubernetes.io/provided-node-ip",
         By("node/src/node/registration.rs"),
@@ -321,10 +322,29 @@ const MARKS: &[(&str, End)] = &[
     ("resource.kubernetes.io/admin-access", User),
     (
         "resource.kubernetes.io/delete-protection",
-        ByConstant("control-plane/controllers/src/devices/release.rs"),
+        ByConstant(
+            "control-plane/controllers/src/devices/release.rs",
+            "FINALIZER",
+        ),
     ),
     ("resource.kubernetes.io/extended-resource-claim", WithObject),
     ("resource.kubernetes.io/pod-claim-name", WithObject),
+    (
+        "runtime.xebec.io/crun",
+        ByConstant("node/src/runtime_class.rs", "PREFIX"),
+    ),
+    (
+        "runtime.xebec.io/kata",
+        ByConstant("node/src/runtime_class.rs", "PREFIX"),
+    ),
+    (
+        "runtime.xebec.io/nvidia",
+        ByConstant("node/src/runtime_class.rs", "PREFIX"),
+    ),
+    (
+        "runtime.xebec.io/runsc",
+        ByConstant("node/src/runtime_class.rs", "PREFIX"),
+    ),
     ("scheduler.alpha.kubernetes.io/critical-pod", User),
     ("scheduler.alpha.kubernetes.io/preferAvoidPods", User),
     ("scheduler.alpha.kubernetes.io/taints", User),
@@ -388,6 +408,7 @@ const MARKS: &[(&str, End)] = &[
         By("node/network/src/routes/publish.rs"),
     ),
     ("xebec.io/config.file", NoMark),
+    ("xebec.io/devices", NoMark),
     ("xebec.io/node-key", WithObject),
     ("xebec.io/node-key-signature", WithObject),
     ("xebec.io/self-fence", By("node/src/self_fence.rs")),
@@ -474,20 +495,17 @@ fn every_finalizer_label_annotation_and_taint_has_an_owner() {
             .difference(&found)
             .map(|name| format!("{name}: is nowhere any more")),
     );
-    let named = MARKS.iter().filter_map(|(name, end)| match end {
-        By(file) => Some((*name, *file)),
-        ByConstant(file) => Some(("FINALIZER", *file)),
-        WithObject | User | NoMark => None,
-    });
-    for (name, file) in named.chain(PLAIN_FINALIZERS) {
+    let plain = PLAIN_FINALIZERS.map(|(name, file)| (name, By(file)));
+    for (name, end) in MARKS.iter().chain(&plain) {
+        let (file, spelled) = match *end {
+            By(file) => (file, format!("\"{name}\"")),
+            ByConstant(file, constant) => (file, constant.to_owned()),
+            WithObject | User | NoMark => continue,
+        };
         let text = files
             .iter()
             .find(|(path, _)| path == file)
             .map(|(_, text)| text);
-        let spelled = match name {
-            "FINALIZER" => name.to_owned(),
-            _ => format!("\"{name}\""),
-        };
         if !text.is_some_and(|text| text.contains(&spelled)) {
             findings.push(format!("{name}: {file} does not know it"));
         }
@@ -506,7 +524,7 @@ fn finalizers_are_removed_by_controllers() {
     let mut count = 0;
     for (name, end) in finalizers {
         assert!(
-            matches!(end, By(file) | ByConstant(file) if file.starts_with(CONTROLLERS)),
+            matches!(end, By(file) | ByConstant(file, _) if file.starts_with(CONTROLLERS)),
             "{name}: {end:?}"
         );
         count += 1;

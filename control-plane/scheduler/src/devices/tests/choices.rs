@@ -178,6 +178,7 @@ async fn a_hopeless_search_ends() {
     world.slice("s", on_numa(&Vec::from_iter((0..31).map(|at| at / 2))));
     let halves = json!({"requests": [exactly("x", json!({"count": 16})), exactly("y", json!({"count": 16}))]});
     assert_eq!(world.ask(halves).await, NO_DEVICES, "counting shows it");
+    world.slice("t", on_numa(&Vec::from_iter((0..64).map(|at| at / 4))));
     let distinct = merged(
         only(json!({"count": 17})),
         json!({"constraints": [{"distinctAttribute": "example.com/numa"}]}),

@@ -168,7 +168,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "the agent, when the other nodes answer again",
     ),
     (
-        "node/src/node/status.rs",
+        "node/src/node/status/conditions.rs",
         &["DiskPressure", "MemoryPressure", "PIDPressure", "Ready"],
         "the agent, with every heartbeat",
     ),
