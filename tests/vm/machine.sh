@@ -6,11 +6,15 @@
 DISK=$TOOLS/vm
 
 install_qemu() {
-    local tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils)
-    ! dpkg --status "${tools[@]}" >/dev/null 2>&1 || return 0
+    local tool tools=()
+    for tool in qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils; do
+        dpkg --status $tool >/dev/null 2>&1 || tools+=($tool)
+    done
+    [ ${#tools[@]} != 0 ] || return 0
     echo "==> Installing ${tools[*]}"
     apt-get update -q >/dev/null
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${tools[@]}" >/dev/null
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${tools[@]}" >/dev/null ||
+        fail "cannot install ${tools[*]}; if qemu-utils is from backports, install qemu-system-x86 from there too"
 }
 
 # make_disk FOLDER: writes the disk, its kernel and initrd, and root's SSH key there.
@@ -22,15 +26,13 @@ make_disk() {
     put etc/hosts <<<$'127.0.0.1 localhost\n127.0.1.1 vm\n::1 localhost'
     put etc/fstab <<<$'/dev/vda / ext4 defaults 0 1\nshare /mnt 9p ro,trans=virtio,msize=512000 0 0'
     put etc/systemd/network/50-lan.network <<<$'[Match]\nName=en*\n[Network]\nDHCP=ipv4'
-    # A container that ignores SIGTERM delays a reboot by this timeout.
-    put etc/systemd/system.conf.d/stop.conf <<<$'[Manager]\nDefaultTimeoutStopSec=5s'
     # A small initrd is unpacked sooner under emulation.
     put etc/initramfs-tools/conf.d/small <<<$'MODULES=list\nRESUME=none\nFSTYPE=ext4'
     put etc/initramfs-tools/modules <<<$'virtio_pci\nvirtio_blk\ncrc32c_generic\next4'
     mmdebstrap --quiet --variant=apt --keyring=/usr/share/keyrings/debian-archive-keyring.gpg --dpkgopt=force-confold \
         --setup-hook="sync-in '$extra' /" \
         --include='linux-image-amd64 initramfs-tools zstd systemd-sysv systemd-resolved libpam-systemd udev dbus apparmor kmod procps' \
-        --include='openssh-server iproute2 e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables' trixie "$root"
+        --include='openssh-server iproute2 e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat' trixie "$root"
     echo vm >"$root/etc/hostname"
     ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
     chroot "$root" systemctl --quiet enable systemd-networkd systemd-resolved

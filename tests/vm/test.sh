@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# A master on a virtual machine with Debian 13 comes back by itself after a reboot and after a power cut, with its pods and their data.
+# A master on a virtual machine with Debian 13: systemd's cgroups, SCTP, graceful shutdown, a power cut and a full disk.
 # It packs the test build, or installs the deb in the folder that XEBEC_PACKAGES names. Run by `make test-long PARTS=vm`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
 . tests/vm/machine.sh
+. tests/vm/node.sh
+. tests/vm/shutdown.sh
 
 # In seconds, for emulation on a busy host.
 WAIT_TIMEOUT=1200
@@ -57,20 +59,18 @@ share_files() {
     scripts/build-example-image.sh "$MACHINE/share/xebec-example.tar"
 }
 
-boot_id=
+boot_id() { cat "$MACHINE/boot-id" 2>/dev/null; }
+
 has_new_boot_id() {
     local id
-    id=$(COMMAND_TIMEOUT=60 run 'cat /proc/sys/kernel/random/boot_id') && [ "$id" != "$boot_id" ] && echo "$id" >"$MACHINE/boot-id"
+    id=$(COMMAND_TIMEOUT=60 run 'cat /proc/sys/kernel/random/boot_id') && [ "$id" != "$(boot_id)" ] && echo "$id" >"$MACHINE/boot-id"
 }
 
-wait_for_boot() {
-    wait_until "the machine has booted" has_new_boot_id
-    boot_id=$(<"$MACHINE/boot-id")
-}
+wait_for_boot() { wait_until "the machine has booted" has_new_boot_id; }
 
 # The boot ID shows that the status is not the one from before the reboot.
 node_is_ready() {
-    equal "$boot_id True" "$(kubectl get node vm --output 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}')"
+    equal "$(boot_id) True" "$(kubectl get node vm --output 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}')"
 }
 
 # Each pod puts its name into the page.
@@ -81,22 +81,31 @@ example_responds() {
 }
 
 # Only this file is synced: the rest of the machine's page cache is still there to be lost.
-write_to_volume() { kubectl exec writer -- sh -c "echo $boot_id | dd of=/data/$boot_id conv=fsync"; }
+write_to_volume() { kubectl exec writer -- sh -c "echo $(boot_id) | dd of=/data/boot-$(boot_id) conv=fsync"; }
 
-written=()
-volume_has_data() { equal "$(printf '%s\n' "${written[@]}")" "$(kubectl exec writer -- cat "${written[@]/#//data/}")"; }
+volume_has_data() { equal "$(sort -u "$MACHINE/written")" "$(kubectl exec writer -- sh -c 'sort /data/boot-*')"; }
 
 # Each boot finds the files of all earlier ones, and adds its own.
 check_workloads() {
     wait_until "all three pods of the example respond at its NodePort" example_responds
-    [ ${#written[@]} = 0 ] || wait_until "the volume has the data of every earlier boot" volume_has_data
+    [ ! -e "$MACHINE/written" ] || wait_until "the volume has the data of every earlier boot" volume_has_data
     wait_until "a pod has synced a file to its volume" write_to_volume
-    written+=("$boot_id")
+    boot_id >>"$MACHINE/written"
 }
 
 check_recovery() {
     wait_for_boot
     wait_until "the node is Ready" node_is_ready
+    check_workloads
+}
+
+install_xebec() {
+    step "Checking that it has cgroup v2" run 'test -e /sys/fs/cgroup/cgroup.controllers'
+    step "Installing the deb" run 'dpkg --install /mnt/xebec.deb && install -D -m 644 -t /var/lib/xebec/agent/images /mnt/xebec-example.tar'
+    step "xebec install server" run 'xebec install server'
+    run 'cat /var/lib/xebec/server/admin.kubeconfig' >"$MACHINE/kubeconfig"
+    wait_until "the node is Ready" node_is_ready
+    wait_until "the example and a pod with a volume are applied" kubectl apply -f packaging/examples/hello.yaml -f tests/vm/volume.yaml
     check_workloads
 }
 
@@ -131,21 +140,19 @@ step "Preparing the machine" build
 step "Preparing the deb and the example's image" share_files
 boot
 wait_for_boot
-step "Checking that it has cgroup v2" run 'test -e /sys/fs/cgroup/cgroup.controllers'
-step "Installing the deb" run 'dpkg --install /mnt/xebec.deb && install -D -m 644 -t /var/lib/xebec/agent/images /mnt/xebec-example.tar'
-step "xebec install server" run 'xebec install server'
-run 'cat /var/lib/xebec/server/admin.kubeconfig' >"$MACHINE/kubeconfig"
-wait_until "the node is Ready" node_is_ready
-wait_until "the example and a pod with a volume are applied" kubectl apply -f packaging/examples/hello.yaml -f tests/vm/volume.yaml
-check_workloads
+install_xebec
+check_cgroups
+check_sctp
+check_cancelled_shutdown
+check_reboot
 
-# The delay lets SSH return first.
-step "Rebooting" run 'systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1 systemctl reboot'
-check_recovery
-
+# The next boots are those of a minimal Debian.
+step "Removing D-Bus and logind" run 'systemctl --quiet mask dbus.socket dbus.service systemd-logind.service && sync /etc/systemd/system'
 step "Cutting the power" cut_power
 boot
 check_recovery
+check_reboot
+check_full_disk
 
 step "xebec uninstall --purge" run 'xebec uninstall --purge'
 wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left

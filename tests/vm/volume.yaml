@@ -1,4 +1,4 @@
-# A pod with a volume of the default StorageClass, `local`.
+# A pod with a volume of the default StorageClass, `local`. It logs its preStop hook there, and its end 5 s after SIGTERM.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -12,11 +12,14 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: writer
+  labels: {app: writer}
 spec:
   containers:
-    - name: sleep
+    - name: writer
       image: xebec-example:1
-      command: [sleep, "86400"]
+      command: [sh, -c, "trap 'sleep 5; echo end >>/data/stop; exit' TERM; sleep 86400 & wait"]
+      lifecycle:
+        preStop: {exec: {command: [sh, -c, 'echo preStop >/data/stop']}}
       volumeMounts:
         - {name: data, mountPath: /data}
   volumes:
