@@ -9,7 +9,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use tonic::Code;
 
-use super::times;
+use super::{code_name, times};
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -75,7 +75,7 @@ pub(crate) fn dra_operation(name: &str, failed: bool, took: Duration) {
 pub(crate) fn dra_called(driver: &str, method: String, code: Code, took: Duration) {
     let labels = vec![
         ("driver_name", driver.into()),
-        ("grpc_status_code", format!("{code:?}")),
+        ("grpc_status_code", code_name(code)),
         ("method_name", method),
     ];
     let time = METRICS.dra_calls.get_or_create(&labels);
