@@ -108,7 +108,11 @@ folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/runtime"
 if [ ! -x "$folder/docker-registry" ]; then
     echo "==> Unpacking crun and docker-registry"
     unpacked=$(mktemp -d)
-    mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=crun,docker-registry bookworm "$unpacked"
-    install -D -m 755 -t "$folder" "$unpacked"/usr/lib/*/libyajl.so.2 "$unpacked"/usr/bin/{crun,docker-registry}
+    mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=crun,docker-registry trixie "$unpacked"
+    # Debian 12's crun rejects what containerd 1.7 sends, and this one needs a newer C library than Debian 12 has.
+    install -D -m 755 -t "$folder/lib" "$unpacked"/usr/lib/*-linux-gnu/{ld-linux*,lib{c,m,cap,seccomp,systemd,yajl}.so.?} "$unpacked"/usr/bin/crun
+    printf '#!/bin/sh\nexec %q --library-path %q %q "$@"\n' "$folder"/lib/ld-linux* "$folder/lib" "$folder/lib/crun" >"$folder/crun"
+    chmod 755 "$folder/crun"
+    install -m 755 "$unpacked"/usr/bin/docker-registry "$folder"
     rm -rf --one-file-system "$unpacked"
 fi

@@ -27,10 +27,8 @@ fn runtimes_on_the_path_and_in_drop_ins_run_pods() -> Result<()> {
     let (crun, real) = (programs.path().join("crun"), unpacked("crun")?);
     // crun refuses a host with both versions of cgroups, so it is shown only the first.
     let script = format!(
-        r#"export LD_LIBRARY_PATH={folder}
-[ -d /sys/fs/cgroup/unified ] || exec {real} "$@"
+        r#"[ -d /sys/fs/cgroup/unified ] || exec {real} "$@"
 exec unshare --mount --propagation slave sh -c 'umount -n /sys/fs/cgroup/unified; exec "$@"' sh {real} "$@""#,
-        folder = real.with_file_name("").display(),
         real = real.display()
     );
     write_script(&crun, &script)?;
