@@ -16,5 +16,5 @@ find /sys/fs/cgroup -maxdepth 4 -type d \( -name 'xebec.*' -o -path '*/kubepods*
 losetup --list --noheadings --output BACK-FILE | grep -E 'xebec|/\.tmp|/agent/' | section 'loop device'
 find /run/xebec /run/containerd/runc/k8s.io /var/lib/{cni/results,kubelet} /var/log/{pods,containers} "${TMPDIR:-/tmp}"/xebec.???? -maxdepth 1 |
     section file
-pgrep --list-name --exact 'xebec|csi-driver|chaos' | section process
+pgrep --list-name --exact 'xebec|csi-driver|device-driver|chaos' | section process
 exit 0

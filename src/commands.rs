@@ -5,6 +5,7 @@ mod certificate;
 mod check;
 mod cluster;
 mod cluster_dns;
+mod ctr;
 mod explain_connection;
 mod halt;
 mod install;
@@ -32,6 +33,7 @@ pub fn run(cli: Cli) -> Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     if let Command::Server(_) | Command::Agent(_) | Command::Store(_) = cli.command {
         process::raise_file_limit();
+        process::lower_oom_score();
     }
     match cli.command {
         Command::Server(args) => runtime()?.block_on(server::run(*args)),
@@ -50,6 +52,8 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),
         Command::Upgrade(args) => runtime()?.block_on(upgrade::run(args)),
         Command::Halt(args) => runtime()?.block_on(halt::run(args)),
+        Command::Ctr(args) => ctr::run("ctr", "containerd", args),
+        Command::Crictl(args) => ctr::run("crictl", "cri-tools", args),
         Command::ClusterDns {
             cluster_domain,
             log_level,

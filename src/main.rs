@@ -16,6 +16,7 @@ mod pem_file;
 mod poll;
 mod process;
 mod service;
+mod static_pods;
 mod version;
 
 use std::process::ExitCode;

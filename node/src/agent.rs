@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{self, Servers};
 use crate::config::AgentConfig;
 use crate::cri::runtime_features;
+use crate::devices::Devices;
 use crate::enroll::{ClusterSettings, Enrolled};
 use crate::error::AgentError;
 use crate::events::Recorder;
@@ -109,6 +110,7 @@ struct Agent {
     client: kube::Client,
     servers: Servers,
     machine: Machine,
+    devices: Arc<Devices>,
     runtime: Runtime,
     runtime_features: runtime_features::SharedFeatures,
     recorder: Recorder,
@@ -116,6 +118,7 @@ struct Agent {
     services: Arc<ServiceCache>,
     host_ports: Arc<HostPorts>,
     policy_gate: Arc<PolicyGate>,
+    conditions: crate::eviction::Conditions,
     contact: Option<Contact>,
 }
 
@@ -133,6 +136,7 @@ impl Agent {
         kernel_settings::apply();
         crate::halt::save_dns_address(&config);
         let machine = Machine::read(&config.data_dir);
+        crate::resources::check(&config, &machine)?;
         let registrar = Registrar::new(
             client.clone(),
             config.clone(),
@@ -140,14 +144,19 @@ impl Agent {
             joined.is_none(),
         );
         let (host_ports, host_ports_now) = HostPorts::new();
+        let runtime = Runtime::new(&config)?;
+        let cri = runtime.cri.clone();
+        let devices = Devices::load(&config.data_dir, &machine.boot_id, client.clone(), cri);
         let agent = Agent {
-            runtime: Runtime::new(&config)?,
+            runtime,
+            devices: Arc::new(devices),
             runtime_features: runtime_features::SharedFeatures::default(),
             recorder: Recorder::start(client.clone(), &config.node_name, &tasks),
             registrar: Arc::new(registrar),
             services: Arc::new(ServiceCache::empty()),
             host_ports: Arc::new(host_ports),
             policy_gate: Arc::default(),
+            conditions: Default::default(),
             contact: config.self_fence.then(Contact::new),
             config,
             tasks,
@@ -157,6 +166,11 @@ impl Agent {
         };
         let (tracker, stop) = (&agent.tasks.tracker, &agent.tasks.stop);
         agent.runtime.spawn_tasks(tracker, stop);
+        crate::kuberuntime::log_rotation::start(
+            &agent.tasks,
+            &agent.runtime.cri,
+            &agent.config.kubelet,
+        );
         agent
             .tasks
             .keep_running("sysctls-task", (), |()| kernel_settings::keep_running());
@@ -185,6 +199,14 @@ impl Agent {
         tasks.keep_running("node-watch", registrar, |(registrar, tasks)| {
             registrar.run(tasks)
         });
+        if let Some(handlers) = self.runtime.handlers() {
+            let state = (
+                self.client.clone(),
+                self.registrar.seen.subscribe(),
+                handlers,
+            );
+            tasks.keep_running("runtime-labels", state, crate::runtime_class::label_node);
+        }
         let lease = LeaseHolder {
             client: self.client.clone(),
             servers: self.servers.clone(),
@@ -201,6 +223,8 @@ impl Agent {
             cri: self.runtime.cri.clone(),
             recorder: self.recorder.clone(),
             runtime_features: self.runtime_features.clone(),
+            conditions: self.conditions.clone(),
+            devices: self.devices.capacities(),
             registration: self.registrar.state.subscribe(),
         };
         tasks.keep_running("node-status", heartbeat, Heartbeat::run);

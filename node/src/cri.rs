@@ -5,6 +5,7 @@
 //! Upstream: `staging/src/k8s.io/cri-client`.
 
 mod gate;
+mod image_removal;
 pub(crate) mod runtime_features;
 
 use std::path::{Path, PathBuf};
@@ -76,6 +77,10 @@ impl Cri {
             channel,
             gate: Gate::default(),
         }
+    }
+
+    pub(crate) fn socket(&self) -> &Path {
+        &self.socket
     }
 
     pub(crate) fn gate(&self) -> &Gate {

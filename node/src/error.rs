@@ -38,6 +38,9 @@ pub enum AgentError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// Reservations or CPU settings that the machine cannot meet.
+    #[error(transparent)]
+    Resources(Box<dyn std::error::Error + Send + Sync>),
     /// Another machine has the node's name.
     #[error(transparent)]
     NameTaken(#[from] crate::node::NameTaken),

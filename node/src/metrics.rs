@@ -3,6 +3,7 @@
 //!
 //! Upstream: `pkg/kubelet/metrics`.
 
+pub(crate) mod devices;
 mod timed;
 
 use std::sync::LazyLock;
@@ -92,6 +93,7 @@ struct Metrics {
     image_volumes: Counter,
     image_volumes_mounted: Counter,
     image_volume_errors: Counter,
+    images_collected: Family<[(&'static str, &'static str); 1], Counter>,
     proxy: Histogram,
     api: Family<ApiRequest, Counter>,
     api_time: Family<ApiTime, Histogram>,
@@ -117,6 +119,7 @@ impl Metrics {
             image_volumes: Counter::default(),
             image_volumes_mounted: Counter::default(),
             image_volume_errors: Counter::default(),
+            images_collected: Family::default(),
             proxy: short(),
             api: Family::default(),
             api_time: times(),
@@ -165,6 +168,7 @@ impl Metrics {
             self.relist_interval.clone(),
         );
         self.register_volumes();
+        devices::register(&mut self.registry);
         let all = &mut self.registry;
         let name = "kubeproxy_sync_proxy_rules_duration_seconds";
         all.register(name, "Time to sync the proxy rules", self.proxy.clone());
@@ -184,6 +188,9 @@ impl Metrics {
 
     fn register_volumes(&mut self) {
         let all = &mut self.registry;
+        let name = "kubelet_image_garbage_collected";
+        let help = "Images that garbage collection has deleted, by reason";
+        all.register(name, help, self.images_collected.clone());
         let name = "storage_operation_duration_seconds";
         all.register(name, "Time to set up a volume", self.storage.clone());
         let name = "csi_operations_seconds";
@@ -290,12 +297,21 @@ pub(crate) fn volume_set_up(plugin: &str, ok: bool, took: Duration) {
 pub(crate) fn driver_called(driver: &str, method: &str, code: tonic::Code, took: Duration) {
     let labels = DriverCall {
         driver_name: driver.to_string(),
-        grpc_status_code: format!("{code:?}"),
+        grpc_status_code: code_name(code),
         method_name: format!("/csi.v1.Node/{method}"),
         migrated: "false",
     };
     let time = METRICS.drivers.get_or_create(&labels);
     time.observe(took.as_secs_f64());
+}
+
+/// A gRPC code as Go spells it.
+fn code_name(code: tonic::Code) -> String {
+    match code {
+        tonic::Code::Ok => "OK".into(),
+        tonic::Code::Cancelled => "Canceled".into(),
+        other => format!("{other:?}"),
+    }
 }
 
 /// An image was mounted as a container's volume, or could not be.
@@ -306,6 +322,12 @@ pub(crate) fn image_volume_mounted(ok: bool) {
     } else {
         METRICS.image_volume_errors.inc();
     }
+}
+
+/// An unused image was deleted; `reason` is `age` or `space`.
+pub(crate) fn image_collected(reason: &'static str) {
+    let labels = [("reason", reason)];
+    METRICS.images_collected.get_or_create(&labels).inc();
 }
 
 /// The kernel has taken a change of Services.

@@ -11,6 +11,7 @@ use crate::config::AgentConfig;
 use crate::cri::Cri;
 use crate::cri::runtime_features;
 use crate::events::Recorder;
+use crate::images::node_credentials::NodeCredentials;
 use crate::images::pull::PullRecords;
 use crate::kuberuntime::container_resources::Kernel;
 use crate::kuberuntime::fieldref::NodeFields;
@@ -53,6 +54,8 @@ pub(crate) struct Shared {
     pub(crate) runtime_features: runtime_features::SharedFeatures,
     pub(crate) user_ids: UserIds,
     pub(crate) pull_records: PullRecords,
+    pub(crate) node_credentials: NodeCredentials,
+    pub(crate) devices: Arc<crate::devices::Devices>,
     pub(crate) host_ports: Arc<HostPorts>,
     /// Where pods wait for the rules of NetworkPolicies.
     pub(crate) policy_gate: Arc<PolicyGate>,
@@ -65,8 +68,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Updates the CPU weights of the QoS cgroups from the current requests of their pods.
     pub(crate) fn update_qos_cgroups(&self) {
-        let (node, burstable) = self.allocations.cpu_millis();
-        self.cgroups.update_qos_cgroups(node, burstable);
+        self.cgroups.update_qos_cgroups();
     }
 
     /// The downward API's view of the node for a pod with these addresses.

@@ -25,10 +25,11 @@ mod plugins;
 mod propagation;
 mod release;
 mod removal;
-mod selinux;
+pub(crate) mod selinux;
 mod subpath;
 mod tmpfs;
 mod tokens;
+mod unmount;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::StreamExt;
-use futures::future::{join4, try_join_all};
+use futures::future::{join3, try_join_all};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
@@ -58,7 +59,7 @@ use csi::CsiNode;
 use driver::{Driver, Drivers};
 pub(crate) use error::MountError;
 use error::{Cause, Failure};
-use kubelet_dir::KubeletDir;
+pub(crate) use kubelet_dir::KubeletDir;
 use plugins::Request;
 
 pub(crate) use claims::{Published, claim_name};
@@ -67,9 +68,10 @@ pub(crate) use error::{OperationError, VolumeError};
 pub(crate) use image::{ImageSource, ImageVolume, ImageVolumes, is_read_only_overlay};
 pub(crate) use kubelet_dir::leave as unlink_kubelet_dir;
 pub(crate) use local::{
-    LocalVolumes, NAME as LOCAL, ProvisionedVolume, VolumeRequest, publish_capacity,
+    LocalVolumes, NAME as LOCAL, ProvisionedVolume, VolumeRequest, outside_volumes,
+    publish_capacity,
 };
-pub(crate) use mounts::cleanup_mount_point;
+pub(crate) use mounts::{cleanup_mount_point, overlay_upper_dirs};
 pub(crate) use propagation::share;
 pub(crate) use release::release;
 pub use removal::remove as remove_tree;
@@ -155,21 +157,16 @@ impl Volumes {
 
     /// Looks after drivers and what they have on this node until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let (kubelet_dir, drivers, csi_node) =
-            (self.kubelet_dir.clone(), &self.drivers, &self.csi_node);
-        join4(
+        join3(
             self.claims.clone().report_volumes_in_use(stop.clone()),
             self.claims.clone().release_unused(stop.clone()),
-            csi_node.begin(drivers, stop.clone()),
-            csi::watch(
-                kubelet_dir,
-                self.claims.policies.clone(),
-                drivers.clone(),
-                csi_node.clone(),
-                stop.clone(),
-            ),
+            self.csi_node.begin(&self.drivers, stop.clone()),
         )
         .await;
+    }
+
+    pub(crate) fn kubelet_dir(&self) -> &KubeletDir {
+        &self.kubelet_dir
     }
 
     /// The drivers of volumes that are here; those inside the agent are added before pods start.
@@ -247,10 +244,7 @@ impl Volumes {
     pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), OperationError> {
         self.tokens.forget(uid);
         let directory = self.pod_dir(uid);
-        let parts = directory.join("volume-subpaths");
-        // A driver could not let go of a volume of which a part is mounted elsewhere.
-        blocking(move || Ok(mounts::unmount_below(&parts)?)).await?;
-        self.claims.tear_down(uid).await?;
+        self.unmount(uid).await?;
         blocking(move || {
             mounts::unmount_below(&directory)?;
             Ok(removal::remove(&directory)?)

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/upgrade`.
 
+mod cgroup_driver;
 mod change;
 mod features;
 mod health;
@@ -126,6 +127,9 @@ async fn plan<'a>(
         for (from, to) in steps {
             features::check(&cluster.client().await?, from, to).await?;
         }
+    }
+    if let Ok(client) = cluster.client().await {
+        cgroup_driver::warn(&client, &changes).await;
     }
     changes.retain(|change| change.from != change.to);
     changes.sort_by_key(Change::order);

@@ -37,6 +37,8 @@ pub struct Cluster {
     with_node: bool,
     /// The system's limit for the server; that of the tests without it.
     open_files: Option<u32>,
+    /// Folders that come first on the server's `PATH`.
+    programs: Vec<PathBuf>,
     server: Option<Process>,
 }
 
@@ -68,11 +70,14 @@ impl Cluster {
 
     /// The same with further flags.
     pub fn with_node_and(flags: &[&str]) -> Result<Self> {
+        Self::with_node_and_programs(&[], flags)
+    }
+
+    /// The same with folders whose programs the node prefers to the machine's.
+    pub fn with_node_and_programs(programs: &[PathBuf], flags: &[&str]) -> Result<Self> {
         ensure_root_in_sandbox()?;
-        Self::start(
-            &[&["--healthz-port=0", NO_DISK_EVICTION], flags].concat(),
-            true,
-        )
+        let flags = [&["--healthz-port=0", NO_DISK_EVICTION], flags].concat();
+        Self::start_with(tempfile::tempdir()?, &flags, true, programs)
     }
 
     /// A control plane on the data directory in an archive (`.tar.xz`, with one folder at its top).
@@ -111,6 +116,15 @@ impl Cluster {
     }
 
     fn start_in(directory: tempfile::TempDir, flags: &[&str], with_node: bool) -> Result<Self> {
+        Self::start_with(directory, flags, with_node, &[])
+    }
+
+    fn start_with(
+        directory: tempfile::TempDir,
+        flags: &[&str],
+        with_node: bool,
+        programs: &[PathBuf],
+    ) -> Result<Self> {
         let port = free_port()?;
         let mut arguments = vec![
             "server".to_owned(),
@@ -132,6 +146,7 @@ impl Cluster {
             port,
             with_node,
             open_files: None,
+            programs: programs.to_vec(),
             server: None,
         };
         cluster.spawn()?;
@@ -151,6 +166,10 @@ impl Cluster {
                 limited
             }
         };
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let folders = self.programs.iter().cloned();
+        let path = std::env::join_paths(folders.chain(std::env::split_paths(&path)))?;
+        command.env("PATH", path);
         self.server = Some(Process::start(command.args(&self.arguments), &self.log())?);
         Ok(())
     }

@@ -61,6 +61,13 @@ pub fn from_conda() -> Option<PathBuf> {
     folder.join("bin/helm").is_file().then_some(folder)
 }
 
+/// The folder with Debian's containerd 1.7, for [`crate::Cluster::with_node_and_programs`].
+pub fn containerd_1_7() -> Result<PathBuf> {
+    let folder = cache().map(|cache| cache.join("containerd-1.7/bin"));
+    let folder = folder.filter(|folder| folder.join("containerd").is_file());
+    folder.context("no containerd 1.7: run scripts/setup-tests.sh")
+}
+
 /// Where the test setup keeps what it has installed.
 pub fn cache() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME")

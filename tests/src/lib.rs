@@ -24,7 +24,7 @@ pub use cluster::{
     Cluster, RELEASES, binary, clean_data, example_images, provide_images, released, released_at,
     repository,
 };
-pub use command::{Output, cache, contains, from_conda, run};
+pub use command::{Output, cache, containerd_1_7, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5, python_clients};
 pub use free_port::free_port;
 pub use hosts::{Host, Network};

@@ -11,6 +11,9 @@ use super::{CacheError, Objects};
 use crate::kuberuntime::env::Sources;
 use crate::pod::spec;
 
+/// How long a static pod waits for the list of Services. It starts without a master too.
+const STATIC_POD_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Services, and the ConfigMaps, Secrets and claims that this node's pods refer to.
 pub(crate) struct SourceCache {
     config_maps: Objects<ConfigMap>,
@@ -72,7 +75,11 @@ impl SourceCache {
         }
         // Variables of services must be complete from a container's first start on.
         let mut progress = self.services.progress();
-        let _ = progress.wait_for(|p| p.synced()).await;
+        let synced = progress.wait_for(|p| p.synced());
+        match spec::is_static(pod) {
+            true => drop(tokio::time::timeout(STATIC_POD_WAIT, synced).await),
+            false => drop(synced.await),
+        }
         sources.services = self.services.state().services().cloned().collect();
         Ok(sources)
     }

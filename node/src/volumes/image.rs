@@ -72,6 +72,12 @@ impl ImageVolumes {
         }
     }
 
+    /// The same with the snapshotter of the agent's own containerd, which version 2 does not name in its status.
+    pub(crate) fn with_snapshotter(mut self, own: Option<&str>) -> ImageVolumes {
+        self.snapshotter = own.map(str::to_owned).or(self.snapshotter);
+        self
+    }
+
     /// Makes an image that is on the node ready for containers.
     pub(crate) async fn set_up(
         &self,

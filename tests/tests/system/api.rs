@@ -5,6 +5,7 @@ mod authorization;
 mod basics;
 mod crds;
 mod custom_resources;
+mod device_allocation;
 mod input_files;
 mod kube_client;
 mod metadata_owners;

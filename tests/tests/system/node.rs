@@ -2,7 +2,16 @@
 
 mod agent;
 mod basics;
+mod cgroups;
+mod devices;
 mod everyday;
+mod eviction;
+mod gc;
+mod pods;
 mod proxy;
+mod runtime;
 mod self_fence;
+mod settings;
+mod shutdown;
+mod static_pods;
 mod tunnel;

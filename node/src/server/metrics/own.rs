@@ -156,7 +156,7 @@ fn process(text: &mut Text) {
         found.unwrap_or(0.0)
     };
     // Times are in hundredths of a second, memory in pages.
-    let boot = crate::server::stats::host::boot_time().map_or(0, |at| at.as_second());
+    let boot = crate::stats::host::boot_time().map_or(0, |at| at.as_second());
     let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let limits = read("/proc/self/limits");
     let limit = limits
