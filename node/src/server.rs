@@ -45,6 +45,9 @@ use crate::tls;
 
 /// How long a peer may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a port that is taken is tried again.
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
+const BIND_RETRY: Duration = Duration::from_millis(100);
 
 /// What handlers use.
 #[derive(Clone)]
@@ -66,10 +69,21 @@ pub(crate) struct Listeners {
     cadvisor: Option<TcpListener>,
 }
 
+/// After a restart of the agent the port may still be ours: a child process has copies of all sockets until it has called `exec`.
+async fn open(port: u16) -> Result<TcpListener, connections::ListenError> {
+    let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
+    loop {
+        let bound = connections::bind(connections::all_addresses(port)).await;
+        if bound.is_ok() || tokio::time::Instant::now() >= deadline {
+            return bound;
+        }
+        tokio::time::sleep(BIND_RETRY).await;
+    }
+}
+
 /// The listening sockets; the certificates are checked before anything starts.
 pub(crate) async fn bind(config: &AgentConfig) -> Result<Listeners, AgentError> {
     tls::server_config(&config.serving_identity, &config.client_ca)?;
-    let open = |port| connections::bind(connections::all_addresses(port));
     let bind_optional = async |port| match port {
         0 => Ok(None),
         port => open(port).await.map(Some),
