@@ -14,7 +14,7 @@ use anyhow::{Context, Result, anyhow};
 use tests::{Host, Kubectl, Machine, Network, from_conda, ready_nodes, run, token, xebec};
 
 /// What a busy machine may take for one step.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
 

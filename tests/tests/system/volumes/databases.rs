@@ -44,7 +44,7 @@ fn databases_keep_their_rows() -> Result<()> {
     let manifest = POSTGRESQL.replace("$POSTGRESQL", &programs.display().to_string());
     let start = Instant::now();
     cluster.kubectls[0].run_with("apply -f -", &manifest)?;
-    cluster.kubectls[0].run("rollout status statefulset/db --timeout=120s")?;
+    cluster.kubectls[0].run("rollout status statefulset/db --timeout=300s")?;
     println!("three servers are ready after {:.1?}", start.elapsed());
     looks_as_anywhere(&cluster.kubectls[0])?;
 
@@ -229,7 +229,7 @@ fn drain_a_node(cluster: &mut Cluster) -> Result<()> {
     })?;
     kubectl.run(&format!("uncordon {node}"))?;
     kubectl
-        .run("rollout status statefulset/db --timeout=120s")
+        .run("rollout status statefulset/db --timeout=300s")
         .map(drop)
 }
 
@@ -237,7 +237,7 @@ fn roll(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     kubectl.run("rollout restart statefulset/db")?;
     kubectl
-        .run("rollout status statefulset/db --timeout=120s")
+        .run("rollout status statefulset/db --timeout=300s")
         .map(drop)
 }
 
