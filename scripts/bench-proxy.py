@@ -139,7 +139,9 @@ def measure(process, kubeconfig, options):
         count += bool(ask(cluster_ip(count % options.services)))
     result["new connections a second"] = count / 3
     result["client's CPU for a connection, µs"] = 1e6 * (time.thread_time() - used) / count
-    result["resident memory, MiB"] = int(re.search(r"VmRSS:\s*(\d+)", open(f"/proc/{process.pid}/status").read())[1]) / 1024
+    status = open(f"/proc/{process.pid}/status").read()
+    for what, field in (("resident memory, MiB", "VmRSS"), ("of that anonymous, MiB", "RssAnon")):
+        result[what] = int(re.search(field + r":\s*(\d+)", status)[1]) / 1024
     return result
 
 
