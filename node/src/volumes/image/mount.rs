@@ -1,4 +1,4 @@
-//! Mounts a view of an image so that nobody can write to it and nothing in it is executed.
+//! Mounts a view of an image so that nobody can write to it.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::volumes::MountError;
 const NONE: Option<&str> = None;
 
 fn flags() -> MsFlags {
-    MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC
+    MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV
 }
 
 /// Mounts the view on `target`, an empty directory.

@@ -312,8 +312,7 @@ fn an_image_can_be_a_volume() -> Result<()> {
     kubectl.run("wait --for=condition=Ready pod/reader --timeout=60s")?;
     let refused = kubectl.fail("exec reader -- touch /files/new", "")?;
     contains(&refused, "Read-only file system")?;
-    let refused = kubectl.fail("exec reader -- /files/bin/busybox true", "")?;
-    contains(&refused, "ermission denied")?;
+    kubectl.run("exec reader -- /files/bin/busybox true")?;
     for image in ctr("images ls --quiet")?.lines() {
         ctr(&format!("images rm --sync {image}"))?;
     }
