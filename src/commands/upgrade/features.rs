@@ -79,10 +79,14 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
             lost.push(format!("{resource} ({count})"));
         }
     }
-    for (_, flag) in SETTINGS_SINCE.iter().filter(|(since, _)| is_lost(since)) {
-        if has(&get(client, SETTINGS).await?, &format!("/data/{flag}")) {
-            lost.push(format!("--{flag}"));
-        }
+    let flags = SETTINGS_SINCE
+        .into_iter()
+        .filter(|(since, _)| is_lost(since));
+    let mut flags = flags.map(|(_, flag)| flag).peekable();
+    if flags.peek().is_some() {
+        let settings = get(client, SETTINGS).await?;
+        let stored = flags.filter(|flag| has(&settings, &format!("/data/{flag}")));
+        lost.extend(stored.map(|flag| format!("--{flag}")));
     }
     ensure!(
         lost.is_empty(),
