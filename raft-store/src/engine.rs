@@ -248,14 +248,28 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(5);
-    table.set_block_size(8 * 1024);
+    // Changes are mostly read in order, and neighbours are much alike: large blocks compress far better.
+    table.set_block_size(if family == Family::Rev {
+        32 << 10
+    } else {
+        8 << 10
+    });
+    let mut options = Options::default();
     if family == Family::Current {
         table.set_bloom_filter(10.0, false);
+        // A create looks for a key that is not there.
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(0.005);
     }
-    let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     // What is young is merged again soon: only what has come further down is worth compressing.
-    let (young, old) = (DBCompressionType::None, DBCompressionType::Lz4);
+    // Files of changes move down without a merge, but only between levels of the same compression.
+    let old = DBCompressionType::Lz4;
+    let young = if family == Family::Rev {
+        old
+    } else {
+        DBCompressionType::None
+    };
     options.set_compression_per_level(&[young, young, old, old, old, old, old]);
     if matches!(family, Family::Kv | Family::Rev) {
         // Here compaction removes: without this the space would come back only when other rows cause a merge.

@@ -3,6 +3,7 @@
 //!
 //! Bounded in size: what was not used lately goes, a row at a time. Must not know what a row means.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -245,22 +246,45 @@ impl Rows {
     }
 }
 
-/// An engine whose rows are partly known.
+/// An engine whose rows are partly known, while nothing is written to it.
 pub struct WithRows<'a> {
-    pub base: &'a dyn Read,
-    pub rows: &'a Arc<Mutex<Rows>>,
+    base: &'a dyn Read,
+    rows: &'a Arc<Mutex<Rows>>,
+    /// Of each family: a transaction compares the key that it puts, and many puts name one lease.
+    last: RefCell<[Option<LastRead>; Family::ALL.len()]>,
+}
+
+struct LastRead {
+    key: Vec<u8>,
+    row: Option<Bytes>,
+}
+
+impl<'a> WithRows<'a> {
+    pub fn new(base: &'a dyn Read, rows: &'a Arc<Mutex<Rows>>) -> Self {
+        Self {
+            base,
+            rows,
+            last: RefCell::default(),
+        }
+    }
 }
 
 impl Read for WithRows<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let last = &mut self.last.borrow_mut()[family as usize];
+        if let Some(last) = last.as_ref().filter(|last| last.key == key) {
+            return Ok(last.row.clone());
+        }
         let known = match family {
             Family::Current => self.rows.lock().get(key),
             _ => None,
         };
-        match known {
-            Some(row) => Ok(row),
-            None => self.base.get(family, key),
-        }
+        let row = known.map_or_else(|| self.base.get(family, key), Ok)?;
+        *last = Some(LastRead {
+            key: key.to_vec(),
+            row: row.clone(),
+        });
+        Ok(row)
     }
 
     fn scan(

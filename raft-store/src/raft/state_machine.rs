@@ -132,10 +132,7 @@ impl StateMachine {
             Payload::Normal(proposal) => {
                 let mut batch = proposal.into_batch();
                 let mut results = Vec::with_capacity(batch.commands.len());
-                let base = WithRows {
-                    base: &*self.engine,
-                    rows: &self.outputs.rows,
-                };
+                let base = WithRows::new(&*self.engine, &self.outputs.rows);
                 let response = match self.outputs.proposals.awaits(batch.origin) {
                     true => Respond::Wanted,
                     false => Respond::Unwanted,
