@@ -34,6 +34,7 @@ pub fn run(cli: Cli) -> Result<()> {
     if let Command::Server(_) | Command::Agent(_) | Command::Store(_) = cli.command {
         process::raise_file_limit();
         process::lower_oom_score();
+        crate::allocator::trim_periodically();
     }
     match cli.command {
         Command::Server(args) => runtime()?.block_on(server::run(*args)),

@@ -1,5 +1,6 @@
 //! The `xebec` binary: parses flags, connects the parts, starts and stops the process. No rule of the domain is here.
 
+mod allocator;
 mod backups;
 mod cli;
 mod commands;
@@ -20,10 +21,6 @@ mod static_pods;
 mod version;
 
 use std::process::ExitCode;
-
-// Gives memory back after a load, and costs less than the C library's.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // Pages of 2 MB would be resident as a whole for the few kilobytes that are used of many. Not vital.
