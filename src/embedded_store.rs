@@ -243,6 +243,17 @@ impl Store for EmbeddedStore {
         })
     }
 
+    async fn keys(&self, keys: KeyRange, at: Revision) -> Result<Vec<Bytes>, StoreError> {
+        let request = store::RangeRequest {
+            range: range(keys),
+            revision: to_signed(at),
+            keys_only: true,
+            ..Default::default()
+        };
+        let reply = self.store.range(request).await.map_err(error)?;
+        Ok(reply.kvs.into_iter().map(|kv| kv.key).collect())
+    }
+
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
         for op in txn.then.iter().chain(&txn.otherwise) {
             if let Op::Put { key, .. } = op

@@ -45,6 +45,12 @@ pub trait Admission: Send + Sync + 'static {
     /// Whether it has anything to say about such a write; asked before the other two.
     fn handles(&self, attributes: &Attributes) -> bool;
 
+    /// Whether it may read `metadata.managedFields` of such a write; asked before the objects are there. Unless some plugin
+    /// does, the field is null for all.
+    fn reads_managed_fields(&self, _attributes: &Attributes) -> bool {
+        false
+    }
+
     /// May change `attributes.object`.
     async fn admit(&self, _attributes: &mut Attributes) -> Result<(), Status> {
         Ok(())

@@ -22,7 +22,7 @@ use crate::endpoints::Request;
 use crate::endpoints::body::RequestBody;
 use crate::handlers::Core;
 use crate::proxy::succeeded;
-use crate::storage::cache::{Change, EventType, KindCache, Watch};
+use crate::storage::cache::{Caches, Change, EventType, KindCache, Watch};
 use crate::storage::scope::Scope;
 
 /// Hands calls to the API server; empty until it is started.
@@ -102,7 +102,11 @@ impl Backend for Loopback {
             .ok_or_else(Status::no_such_path)?;
         resource.stored("watch")?;
         let cache = resource.source().ok_or_else(Status::no_such_path)?.clone();
-        let feed = Feed { cache, watch: None };
+        let feed = Feed {
+            caches: core.caches.clone(),
+            cache,
+            watch: None,
+        };
         Ok(Box::pin(
             futures::stream::unfold(feed, Feed::step).flat_map(futures::stream::iter),
         ))
@@ -111,32 +115,46 @@ impl Backend for Loopback {
 
 /// Watches a cache; starts over by itself when it was cut off.
 struct Feed {
+    caches: Arc<Caches>,
     cache: Arc<KindCache>,
     watch: Option<Watch>,
 }
 
 impl Feed {
     async fn step(self) -> Option<(Vec<RawEvent>, Self)> {
-        let Self { cache, watch } = self;
+        let Self {
+            caches,
+            cache,
+            watch,
+        } = self;
         let mut events = Vec::new();
         let mut watch = match watch {
             Some(mut watch) => match std::future::poll_fn(|cx| watch.poll_more(cx)).await {
                 true => watch,
                 false => {
                     events.push(RawEvent::Restarted);
-                    everything(&cache)
+                    everything(&caches, &cache).await?
                 }
             },
-            None => everything(&cache),
+            None => everything(&caches, &cache).await?,
         };
         events.extend(std::iter::from_fn(|| watch.next_change()).filter_map(raw));
         let watch = Some(watch);
-        Some((events, Self { cache, watch }))
+        Some((
+            events,
+            Self {
+                caches,
+                cache,
+                watch,
+            },
+        ))
     }
 }
 
-fn everything(cache: &KindCache) -> Watch {
-    cache.watch_from_now(Arc::new(Scope::everything()), true)
+/// `None` if the store cannot be read: the stream then ends.
+async fn everything(caches: &Caches, cache: &KindCache) -> Option<Watch> {
+    let watch = caches.watch_from_now(cache, Arc::new(Scope::everything()), true);
+    watch.await.ok().inspect(Watch::allow_lag)
 }
 
 fn raw(change: Change) -> Option<RawEvent> {

@@ -9,7 +9,7 @@ use api_machinery::Status;
 use async_trait::async_trait;
 use serde_json::Value;
 
-/// What parts inside the API server may read without a request: the watch caches.
+/// What parts inside the API server may read without a request: the watch caches. They hold no Events.
 #[async_trait]
 pub trait ObjectReader: Send + Sync + 'static {
     /// From the cache, as it is now. `namespace` is empty for cluster-scoped kinds.
@@ -18,24 +18,17 @@ pub trait ObjectReader: Send + Sync + 'static {
     /// From the cache, as it is now. `None` is all namespaces.
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
-    /// Those of a list whose text at `path` (dots between names) is `value`.
-    fn list_where(
+    /// Whether a pod of a namespace that is bound to `node` passes `test`. `hint` is a text that such a pod is likely to hold.
+    fn any_pod_on(
         &self,
-        group: &str,
-        plural: &str,
-        namespace: Option<&str>,
-        path: &str,
-        value: &str,
-    ) -> Vec<Arc<Value>> {
-        let at = |object: &Value| {
-            let found = path
-                .split('.')
-                .try_fold(object, |object, name| object.get(name));
-            found.is_some_and(|found| found == value)
-        };
-        let mut objects = self.list(group, plural, namespace);
-        objects.retain(|object| at(object));
-        objects
+        node: &str,
+        namespace: &str,
+        _hint: &str,
+        test: &dyn Fn(&Value) -> bool,
+    ) -> bool {
+        let pods = self.list("", "pods", Some(namespace));
+        pods.iter()
+            .any(|pod| pod["spec"]["nodeName"] == node && test(pod))
     }
 
     /// Another number after each change of any object of a built-in kind: what was computed from them is good while it stays.

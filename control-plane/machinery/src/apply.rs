@@ -14,6 +14,7 @@ mod merge;
 mod path;
 mod reset;
 mod shape;
+mod text;
 mod track;
 mod updater;
 mod versions;
@@ -25,6 +26,7 @@ pub use field_set::FieldSet;
 pub use path::{PathElement, Scalar};
 pub use reset::reset_fields;
 pub use shape::{Node, Shape, TypeRef, keyed_element, set_element};
+pub use text::{managed_fields_after_create, managed_fields_after_update};
 pub use track::update_managed_fields;
 pub use versions::{OtherVersion, Versions};
 

@@ -32,8 +32,9 @@ mod uid;
 
 pub use apply::{
     ApplyError, Conflict, FieldManager, FieldSet, Node, ObjectType, OtherVersion, PathElement,
-    Scalar, Shape, TypeRef, Versions, apply, keyed_element, merge_configuration, reset_fields,
-    set_element, update_managed_fields,
+    Scalar, Shape, TypeRef, Versions, apply, keyed_element, managed_fields_after_create,
+    managed_fields_after_update, merge_configuration, reset_fields, set_element,
+    update_managed_fields,
 };
 pub use columns::ColumnSet;
 pub use component_helpers::{

@@ -89,6 +89,20 @@ pub fn members(object: &[u8]) -> Members<'_> {
     Members { scanner, open }
 }
 
+/// The raw items of a list. Ends at the first thing that is not well-formed.
+pub fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut scanner = Scanner { json: list, at: 0 };
+    let mut separator = b'[';
+    std::iter::from_fn(move || {
+        scanner.space();
+        scanner
+            .take(std::mem::replace(&mut separator, b','))
+            .then_some(())?;
+        scanner.space();
+        scanner.value().filter(|item| !item.is_empty())
+    })
+}
+
 pub struct Members<'a> {
     scanner: Scanner<'a>,
     open: bool,
@@ -156,14 +170,8 @@ impl<'a> Scanner<'a> {
         if !self.take(b'"') {
             return None;
         }
-        loop {
-            self.at += memchr::memchr2(b'"', b'\\', self.json.get(self.at..)?)?;
-            if self.json[self.at] == b'"' {
-                self.at += 1;
-                return self.json.get(start..self.at);
-            }
-            self.at += 2;
-        }
+        self.at = string_end(self.json, self.at)?;
+        self.json.get(start..self.at)
     }
 
     fn value(&mut self) -> Option<&'a [u8]> {
@@ -184,23 +192,57 @@ impl<'a> Scanner<'a> {
     }
 
     fn nested(&mut self) -> Option<()> {
-        let mut depth = 0_usize;
+        let (json, mut at, mut depth) = (self.json, self.at, 0_usize);
         loop {
-            match self.peek()? {
-                b'"' => {
-                    self.string()?;
-                    continue;
+            let byte = *json.get(at)?;
+            at += 1;
+            // A bracket and a brace differ in one bit.
+            if byte == b'"' {
+                at = string_end(json, at)?;
+            } else if byte | 0x20 == b'{' {
+                depth += 1;
+            } else if byte | 0x20 == b'}' {
+                depth -= 1;
+                if depth == 0 {
+                    self.at = at;
+                    return Some(());
                 }
-                b'{' | b'[' => depth += 1,
-                b'}' | b']' => depth -= 1,
-                _ => {}
-            }
-            self.at += 1;
-            if depth == 0 {
-                return Some(());
             }
         }
     }
+}
+
+/// The offset behind the closing quote of the string whose content begins at `at`.
+#[inline(always)]
+fn string_end(json: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        at += quote_or_backslash(json.get(at..)?)?;
+        if json[at] == b'"' {
+            return Some(at + 1);
+        }
+        at += 2;
+    }
+}
+
+/// Most strings end before a call of `memchr` has paid off: their first bytes are searched a word at a time.
+#[inline(always)]
+fn quote_or_backslash(text: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::MAX / 255;
+    let words = text
+        .first_chunk::<32>()
+        .map_or(&[][..], |first| first.as_chunks::<8>().0);
+    for (index, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let equal = |byte: u8| {
+            let difference = word ^ (ONES * u64::from(byte));
+            difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+        };
+        let found = equal(b'"') | equal(b'\\');
+        if found != 0 {
+            return Some(8 * index + found.trailing_zeros() as usize / 8);
+        }
+    }
+    memchr::memchr2(b'"', b'\\', text)
 }
 
 #[cfg(test)]
@@ -237,6 +279,15 @@ mod tests {
             let inner: Value = serde_json::from_slice(find(json.as_bytes(), &["first", "z"]).expect("found")).expect("json");
             prop_assert_eq!(&inner, &value["first"]["z"]);
             prop_assert_eq!(members(json.as_bytes()).count(), value.as_object().expect("object").len());
+        }
+
+        #[test]
+        fn items_end_where_a_parser_ends_them(texts in proptest::collection::vec("[a-z#\"\\\\{}\\[\\]é]{0,50}", 0..5)) {
+            let list: Vec<Value> = texts.iter().flat_map(|text| [json!(text), json!({text: [text, 1]})]).collect();
+            for json in [format!("{}", json!(list)), format!("{:#}", json!(list))] {
+                let found: Vec<Value> = items(json.as_bytes()).filter_map(crate::parse_stored).collect();
+                prop_assert_eq!(&found, &list);
+            }
         }
 
         #[test]

@@ -202,10 +202,12 @@ impl Field {
 impl Definition {
     /// The field of that exact name; names are case-sensitive as in upstream's decoder.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields
-            .binary_search_by(|field| field.name.cmp(name))
-            .ok()
-            .map(|index| &self.fields[index])
+        // Initial and length rule out nearly all others without a call of `memcmp`.
+        let initial = |name: &str| name.bytes().next();
+        let first = self
+            .fields
+            .partition_point(|field| initial(field.name) < initial(name));
+        self.fields[first..].iter().find(|field| field.name == name)
     }
 
     /// The type's name without package: `Deployment`.

@@ -104,7 +104,7 @@ pub use strategy_options::{
     StrategyOptions, metadata_checks, strategy_options_for,
 };
 pub use subresources::{
-    SubresourceStrategy, SubresourceUpdate, copy_field, subresource_update_for, with_fields,
+    SubresourceStrategy, SubresourceUpdate, copy_field, subresource_update_for, with_members,
 };
 
 /// The defaulting and validation of one kind. Objects are in the storage version, defaulted by the schema, with well-formed metadata.

@@ -4,8 +4,8 @@
 //! right to a subresource is a right to those fields. `status` has no row: every kind has it, and its rules are the
 //! kind's own; which metadata it changes is a column of the strategies.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
-use serde_json::Value;
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, member_mut};
+use serde_json::{Map, Value};
 
 use super::checks::Errors;
 use super::values::get_mut;
@@ -92,7 +92,7 @@ pub fn subresource_update_for(
 impl SubresourceUpdate {
     /// The old object with what the client may change of it.
     pub fn of(&self, requested: &Value, old: &Value, errors: &mut Errors) -> Value {
-        let mut object = with_fields(requested, old, &[], self.keeps);
+        let mut object = with_members(requested.clone(), old, &[], self.keeps);
         let mut lists: Vec<(&[&str], bool)> = Vec::new();
         for path in self.fields {
             let Some(at) = path.iter().position(|step| *step == EACH) else {
@@ -145,22 +145,56 @@ impl SubresourceUpdate {
     }
 }
 
-/// The old object with some fields and the metadata of another, except for the metadata that stays.
-pub fn with_fields(requested: &Value, old: &Value, fields: &[&[&str]], keeps: &[&str]) -> Value {
-    let mut object = old.clone();
-    copy_field(&mut object, requested, &["metadata"]);
+/// The old object with the metadata and some other members of the requested one, except for the metadata that stays.
+pub fn with_members(mut requested: Value, old: &Value, names: &[&str], keeps: &[&str]) -> Value {
+    let members = requested.map_mut(&[]);
+    let mut object = Map::with_capacity(members.len());
+    for (name, before) in old.as_object().into_iter().flatten() {
+        let value = match member_mut(members, name) {
+            _ if name == "metadata" || names.contains(&name.as_str()) => Value::Null,
+            // To compare costs less than to clone.
+            Some(after) if is_identical(after, before) => after.take(),
+            _ => before.clone(),
+        };
+        object.insert(name.clone(), value);
+    }
+    let mut object = Value::Object(object);
+    for &name in ["metadata"].iter().chain(names) {
+        match member_mut(members, name).filter(|value| !value.is_null()) {
+            Some(value) => object.set(&[name], value.take()),
+            None => drop(object.remove_field(&[name])),
+        }
+    }
     for field in keeps {
         copy_field(&mut object, old, &["metadata", field]);
     }
-    for path in fields {
-        copy_field(&mut object, requested, path);
-    }
     object
+}
+
+/// Equal, and with all members in the same order.
+fn is_identical(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Object(one), Value::Object(other)) => {
+            one.len() == other.len()
+                && one
+                    .iter()
+                    .zip(other)
+                    .all(|(a, b)| a.0 == b.0 && is_identical(a.1, b.1))
+        }
+        (Value::Array(one), Value::Array(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_identical(a, b))
+        }
+        _ => one == other,
+    }
 }
 
 /// Gives a field the value, or the absence, that it has in another object.
 pub fn copy_field(object: &mut Value, from: &Value, path: &[&str]) {
     match from.field(path) {
+        Some(value)
+            if object
+                .field(path)
+                .is_some_and(|own| is_identical(own, value)) => {}
         Some(value) => object.set(path, value.clone()),
         None => drop(object.remove_field(path)),
     }

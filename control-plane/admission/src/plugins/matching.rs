@@ -58,6 +58,12 @@ impl MatchResources {
         }
     }
 
+    /// Whether the write could match, whatever its object is.
+    pub fn may_match(&self, write: &Attributes) -> bool {
+        let rules = self.rules.as_ref();
+        rules.is_none_or(|rules| rules.iter().any(|rule| rule.covers_request(write)))
+    }
+
     /// The mapping under which the write matches, if it does.
     ///
     /// # Errors

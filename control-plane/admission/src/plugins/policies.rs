@@ -50,6 +50,13 @@ impl Shared {
     fn concerns(&self, write: &Attributes) -> bool {
         !self.hooks.current().is_empty() && !is_exempt(write)
     }
+
+    fn may_match(&self, write: &Attributes) -> bool {
+        let hooks = self.hooks.current();
+        hooks
+            .iter()
+            .any(|hook| hook.policy.criteria.may_match(write))
+    }
 }
 
 pub(super) struct MutatingPolicies(Shared);
@@ -66,6 +73,10 @@ impl MutatingPolicies {
 impl Admission for MutatingPolicies {
     fn name(&self) -> &'static str {
         Self::NAME
+    }
+
+    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+        self.0.may_match(write)
     }
 
     fn handles(&self, write: &Attributes) -> bool {
@@ -89,6 +100,10 @@ impl ValidatingPolicies {
 impl Admission for ValidatingPolicies {
     fn name(&self) -> &'static str {
         "ValidatingAdmissionPolicy"
+    }
+
+    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+        self.0.may_match(write)
     }
 
     fn handles(&self, write: &Attributes) -> bool {

@@ -51,6 +51,11 @@ impl Shared {
     fn concerns(&self, write: &Attributes) -> bool {
         !self.configurations.current().is_empty() && !is_exempt(write)
     }
+
+    fn may_match(&self, write: &Attributes) -> bool {
+        let hooks = self.configurations.current();
+        hooks.iter().any(|hook| hook.criteria.may_match(write))
+    }
 }
 
 pub(super) struct MutatingWebhooks(Shared);
@@ -71,6 +76,10 @@ impl MutatingWebhooks {
 impl Admission for MutatingWebhooks {
     fn name(&self) -> &'static str {
         Self::NAME
+    }
+
+    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+        self.0.may_match(write)
     }
 
     fn handles(&self, write: &Attributes) -> bool {
@@ -96,6 +105,10 @@ impl ValidatingWebhooks {
 impl Admission for ValidatingWebhooks {
     fn name(&self) -> &'static str {
         "ValidatingAdmissionWebhook"
+    }
+
+    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+        self.0.may_match(write)
     }
 
     fn handles(&self, write: &Attributes) -> bool {

@@ -86,6 +86,12 @@ pub(crate) fn show(
 }
 
 impl Core {
+    /// Whether a webhook or a policy may read `metadata.managedFields` of a write.
+    pub fn reads_managed_fields(&self, attributes: &Attributes) -> bool {
+        let mut plugins = self.plugins.iter();
+        plugins.any(|plugin| plugin.reads_managed_fields(attributes))
+    }
+
     /// Lets plugins change the object; a second time, where one asks for it.
     ///
     /// # Errors

@@ -32,7 +32,7 @@ use crate::registry::Resource;
 pub(crate) use delete::delete_object;
 pub(crate) use get::latest;
 pub(crate) use patch::patch_object;
-pub(crate) use update::{Body, UpdatePath, update_object};
+pub(crate) use update::{Body, Change, UpdatePath, replace_object, update_object};
 
 /// Runs the verb of a resource request.
 ///

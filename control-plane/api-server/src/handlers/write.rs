@@ -14,6 +14,7 @@ use crate::registry::Resource;
 use crate::storage::cache::{CachedObject, with_resource_version};
 use crate::storage::codec::{decode, encode};
 use crate::storage::errors::from_store;
+use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::store::{Compare, Op, Revision, Txn};
 
 /// Conditions and operations beside the object's own, committed with it (allocated addresses).
@@ -86,7 +87,7 @@ pub(crate) async fn put(
     mut extra_ops: ExtraOps,
 ) -> Result<Outcome, Status> {
     let stored_at = storage_key(resource, key)?;
-    let lease = match resource.kind.plural.as_ref() == "events" {
+    let lease = match resource.stored("write")?.prefix == EVENTS_PREFIX {
         true => core
             .event_leases
             .current(core.store.as_ref())

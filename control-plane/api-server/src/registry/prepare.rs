@@ -10,7 +10,7 @@ use api_machinery::{
     validate_known_finalizers, validate_meta_create, validate_meta_update,
 };
 use serde_json::Value;
-use validation::{NameFormat, SubresourceUpdate, canonical_ip_error, copy_field, with_fields};
+use validation::{NameFormat, SubresourceUpdate, canonical_ip_error, copy_field, with_members};
 
 use crate::registry::Resource;
 
@@ -128,10 +128,10 @@ pub(crate) fn update_status(
     object: &mut Value,
     old: &Value,
 ) -> Result<Vec<String>, Status> {
-    *object = with_fields(
-        object,
+    *object = with_members(
+        object.take(),
         old,
-        &[&["status"]],
+        &["status"],
         resource.strategy_options.status_keeps,
     );
     copy_field(object, old, &["metadata", "generation"]);

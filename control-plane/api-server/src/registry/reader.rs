@@ -12,7 +12,7 @@ use crate::registry::snapshot::Registry;
 use crate::storage::cache::CachedObject;
 use crate::storage::cache::Caches;
 use crate::storage::cache::KindCache;
-use crate::storage::scope::Scope;
+use crate::storage::scope::{Keys, Scope};
 
 /// Reads parsed objects from the caches.
 pub(crate) struct CacheReader {
@@ -23,6 +23,15 @@ pub(crate) struct CacheReader {
 impl CacheReader {
     pub fn new(caches: Arc<Caches>, registry: Arc<Registry>) -> Self {
         Self { caches, registry }
+    }
+
+    fn parsed(&self, group: &str, plural: &str, object: &Arc<CachedObject>) -> Arc<Value> {
+        // Other kinds are few, and some are written back as they were read.
+        let parse = match (group, plural) {
+            ("", "pods" | "nodes") => CachedObject::parse_without_managed_fields,
+            _ => CachedObject::parse,
+        };
+        self.caches.parsed.get(object, parse)
     }
 
     fn cache(&self, group: &str, plural: &str) -> Option<Arc<KindCache>> {
@@ -43,7 +52,7 @@ impl ObjectReader for CacheReader {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.cache(group, plural)?
             .get(&key(namespace, name))
-            .map(|o| o.value().clone())
+            .map(|object| self.parsed(group, plural, &object))
     }
 
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
@@ -53,33 +62,26 @@ impl ObjectReader for CacheReader {
         cache
             .all(&Scope::in_namespace(namespace.unwrap_or_default()))
             .iter()
-            .map(|o| o.value().clone())
+            .map(|object| self.parsed(group, plural, object))
             .collect()
     }
 
-    fn list_where(
+    fn any_pod_on(
         &self,
-        group: &str,
-        plural: &str,
-        namespace: Option<&str>,
-        path: &str,
-        value: &str,
-    ) -> Vec<Arc<Value>> {
-        let Some(cache) = self.cache(group, plural) else {
-            return Vec::new();
+        node: &str,
+        namespace: &str,
+        hint: &str,
+        test: &dyn Fn(&Value) -> bool,
+    ) -> bool {
+        let Some(cache) = self.cache("", "pods") else {
+            return false;
         };
-        // Most objects do not hold the text anywhere: they are passed by without being read.
-        let written_as_it_is = value
-            .bytes()
-            .all(|b| b.is_ascii_graphic() && b != b'"' && b != b'\\');
-        let text = memchr::memmem::Finder::new(value);
-        let matches = |o: &CachedObject| {
-            (!written_as_it_is || text.find(&o.json).is_some())
-                && o.field(path).as_deref() == Some(value)
-        };
-        let mut objects = cache.all(&Scope::in_namespace(namespace.unwrap_or_default()));
-        objects.retain(|object| matches(object));
-        objects.iter().map(|o| o.value().clone()).collect()
+        let mut pods = cache.on_node(&Keys::in_namespace(namespace), node);
+        let hint = memchr::memmem::Finder::new(hint);
+        pods.sort_by_cached_key(|pod| hint.find(&pod.json).is_none());
+        // Not kept: when all nodes start, that would be every pod.
+        pods.iter()
+            .any(|pod| test(&pod.parse_without_managed_fields()))
     }
 
     fn changes(&self, group: &str, plural: &str) -> Arc<AtomicU64> {

@@ -14,7 +14,7 @@ use crate::registry::crd::{CrdState, Defaulting, View};
 use crate::registry::types::Types;
 use crate::storage::cache::{CachedObject, Caches, KindCache};
 use crate::storage::codec;
-use crate::storage::errors::from_feed;
+use crate::storage::errors::{from_feed, from_store};
 use crate::storage::scope::ReadRevision;
 use crate::storage::store::Revision;
 
@@ -231,7 +231,11 @@ impl Resource {
             .wait_until_fresh_or_source(caches, read_revision)
             .await?
         else {
-            return Ok(self.stored("get")?.get(key));
+            let cache = self.stored("get")?;
+            return match cache.holds_objects() {
+                true => Ok(cache.get(key)),
+                false => caches.get_stored(cache, key).await.map_err(from_store),
+            };
         };
         match source.get(key) {
             Some(object) => self.present_one(object).await.map(Some),

@@ -51,6 +51,14 @@ impl Types {
         }
     }
 
+    /// The type of a built-in kind.
+    pub fn id(&self) -> Option<TypeId> {
+        match self {
+            Self::BuiltIn(id, _) => *id,
+            Self::Custom(_) => None,
+        }
+    }
+
     /// Whether objects have a protobuf form; their metadata always have.
     pub fn has_protobuf(&self) -> bool {
         matches!(self, Self::BuiltIn(Some(_), _))
@@ -153,7 +161,10 @@ impl Types {
     }
 }
 
-fn typed<'a, T: ObjectType>(author: &'a ManagerOptions<'a>, object_type: T) -> FieldManager<'a, T>
+pub(crate) fn typed<'a, T: ObjectType>(
+    author: &'a ManagerOptions<'a>,
+    object_type: T,
+) -> FieldManager<'a, T>
 where
     ManagerVersions<'a>: Versions<T>,
 {

@@ -1,7 +1,7 @@
 //! The watch cache: every object as the bytes that clients get, kept current by one watch on the store.
 //!
-//! An object is encoded when it changes and never when it is read. Reads and watches of every kind are served from here;
-//! the store itself is asked only for its revision and for history that is no longer held. Knows nothing of HTTP or users.
+//! An object is encoded when it changes and never when it is read. Reads and watches are served from here; the store itself is
+//! asked only for its revision, for history that is no longer held, and for Events. Knows nothing of HTTP or users.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/cacher`.
 
@@ -11,6 +11,9 @@ mod feed;
 mod history;
 mod kind_cache;
 mod object;
+mod objects;
+mod parsed;
+mod stored;
 mod type_meta;
 mod watch;
 mod watcher;
@@ -19,5 +22,6 @@ pub(crate) use event::{CacheEvent, EventType, line as event_line};
 pub(crate) use feed::{Caches, FeedError};
 pub(crate) use kind_cache::{KindCache, Page, Selected};
 pub(crate) use object::{CachedObject, with_resource_version};
+pub(crate) use objects::Layout;
 pub(crate) use watch::{Change, Watch};
 pub(crate) use watcher::Interest;

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// The bytes that the store holds for an object.
 pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
-    let mut json = Vec::with_capacity(1024);
+    let mut json = Vec::with_capacity(4096);
     serde_json::to_writer(&mut json, object).map_err(Status::internal_error)?;
     Ok(json.into_boxed_slice().into())
 }

@@ -1,4 +1,4 @@
-//! Forgets the store's history that is older than five minutes, as kube-apiserver does.
+//! Forgets the store's history that is older than five minutes, as kube-apiserver does, and the parsed forms of objects.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/compact.go`.
 
@@ -11,14 +11,18 @@ use crate::storage::cache::Caches;
 
 /// How often history is compacted, and how much of it is kept.
 const INTERVAL: Duration = Duration::from_secs(300);
+/// How many times in each interval parsed forms are dropped.
+const CLEARINGS: u32 = 10;
 
 /// Runs until `stop`. Several API servers may do so at once: compacting twice is harmless.
 pub(crate) async fn run(caches: Arc<Caches>, stop: CancellationToken) {
     let mut last = caches.revision();
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(INTERVAL) => {}
+        for _ in 0..CLEARINGS {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(INTERVAL / CLEARINGS) => caches.parsed.clear(),
+            }
         }
         if last > 0
             && let Err(error) = caches.compact(last).await

@@ -8,6 +8,8 @@ use tokio::sync::Mutex;
 
 use crate::storage::store::{Store, StoreError};
 
+/// Where the Events of both API groups are stored.
+pub(crate) const EVENTS_PREFIX: &str = "/registry/events/";
 /// How long an Event is kept.
 const EVENT_TTL_SECONDS: i64 = 3600;
 /// How long Events join the same lease; they live up to this much longer.

@@ -78,6 +78,11 @@ impl Scope {
         &self.keys
     }
 
+    /// The one node that objects must be bound to, if the scope says so.
+    pub fn node(&self) -> Option<&str> {
+        self.selection.node()
+    }
+
     /// Whether every object among the keys is meant.
     pub fn is_unfiltered(&self) -> bool {
         self.selection.is_everything()

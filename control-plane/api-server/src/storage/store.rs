@@ -180,6 +180,12 @@ pub trait Store: Send + Sync + 'static {
         revision: Revision,
     ) -> Result<RangeResult, StoreError>;
 
+    /// All keys of a range, in order.
+    async fn keys(&self, range: KeyRange, revision: Revision) -> Result<Vec<Bytes>, StoreError> {
+        let entries = self.range(range, 0, revision).await?.entries;
+        Ok(entries.into_iter().map(|entry| entry.key).collect())
+    }
+
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError>;
 
     /// Every change in `range` from `from` (inclusive) on.

@@ -233,11 +233,8 @@ impl NodeAuthorizer {
     }
 
     fn some_pod(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
-        let pods = self
-            .reader
-            .list_where("", "pods", Some(namespace), "spec.nodeName", node);
-        pods.iter()
-            .any(|pod| !is_mirror(pod) && pod_names(pod, referent, name))
+        let names = |pod: &Value| !is_mirror(pod) && pod_names(pod, referent, name);
+        self.reader.any_pod_on(node, namespace, name, &names)
     }
 
     /// Whether a pod of the node uses the claim that the volume is bound to.

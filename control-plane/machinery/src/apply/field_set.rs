@@ -4,6 +4,8 @@
 //!
 //! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/fieldpath/set.go`.
 
+mod text;
+
 use serde_json::{Map, Value};
 
 use super::path::PathElement;

@@ -10,8 +10,8 @@ use super::field_set::FieldSet;
 use crate::meta::ObjectExt;
 use crate::status::{MAX_PATH_BYTES, shown};
 
-const APPLY: &str = "Apply";
-const UPDATE: &str = "Update";
+pub(super) const APPLY: &str = "Apply";
+pub(super) const UPDATE: &str = "Update";
 
 /// Who owns fields. Appliers keep their fields when they come with another version of the API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

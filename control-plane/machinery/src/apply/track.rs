@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::compare::compare;
+use super::compare::{Comparison, compare};
 use super::fast_path::{Change, OwnershipChange};
 use super::field_set::FieldSet;
 use super::managed::{self, Manager, Managers, VersionedSet};
@@ -66,8 +66,7 @@ fn after_create(
     if let Some(managers) = from_request(writer, theirs) {
         return encoded(tracked(writer, &empty, new, managers, writer.manager));
     }
-    let changed = compare(writer.object_type.root(), &empty, new).ok()?;
-    let changed = changed.without(writer.reset).less(&STRIPPED_FIELDS);
+    let changed = changed_fields(writer, &empty, new)?;
     let fields = changed.modified.union(changed.added);
     let owned = VersionedSet {
         fields,
@@ -81,6 +80,16 @@ fn after_create(
         writer.subresource,
     );
     (!owned.fields.is_empty()).then(|| Value::Array(vec![managed::entry(&manager, &owned)]))
+}
+
+/// What a write changed of the fields that it can own.
+pub(super) fn changed_fields(
+    writer: &FieldManager<'_, impl ObjectType>,
+    old: &Value,
+    new: &Value,
+) -> Option<Comparison> {
+    let changed = compare(writer.object_type.root(), old, new).ok()?;
+    Some(changed.without(writer.reset).less(&STRIPPED_FIELDS))
 }
 
 fn after_update(

@@ -63,12 +63,16 @@ impl Rule {
 
     /// Whether it matches the write, were it one of the right group and version.
     pub fn may_match(&self, write: &Attributes) -> bool {
+        self.covers_request(write) && (self.names.is_empty() || self.names.contains(&write.name))
+    }
+
+    /// The same, were its object also of the right name.
+    pub fn covers_request(&self, write: &Attributes) -> bool {
         let is = |wanted: &str, given: &str| wanted == ANY || wanted == given;
         let mut resources = self.resources.iter();
         has(&self.operations, write.operation.as_str())
             && resources.any(|(p, s)| is(p, &write.resource) && is(s, &write.subresource))
             && self.covers_scope(write)
-            && (self.names.is_empty() || self.names.contains(&write.name))
     }
 
     fn covers_scope(&self, write: &Attributes) -> bool {

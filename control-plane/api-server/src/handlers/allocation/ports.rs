@@ -160,6 +160,8 @@ fn used(core: &Core) -> BTreeSet<i64> {
     cache
         .all(&Scope::everything())
         .iter()
+        // Both fields end so, and few Services have one.
+        .filter(|service| memchr::memmem::find(&service.json, b"odePort\"").is_some())
         .flat_map(|service| held(&service.parse()))
         .collect()
 }

@@ -70,8 +70,16 @@ async fn assign(
     check(attributes.object.as_ref().unwrap_or(&Value::Null))?;
     core.validate(&attributes).await?;
     let binding = attributes.object.unwrap_or_default();
-    let change = |pod: &Value, _: &_| bound(resource, pod, &binding);
-    verbs::update_object(core, cx, resource, UpdatePath::Admitted, &change, dry_run).await?;
+    let change = |pod: &Value| bound(resource, pod, &binding);
+    verbs::update_object(
+        core,
+        cx,
+        resource,
+        UpdatePath::Admitted,
+        verbs::Change::Update(&change),
+        dry_run,
+    )
+    .await?;
     render::value(cx, StatusCode::CREATED, &DONE)
 }
 

@@ -137,7 +137,7 @@ async fn remove(
     if !options.dry_run {
         let wanted = options.resource_version.clone();
         let uid = options.uid.clone();
-        let change = |pod: &Value, _: &_| {
+        let change = |pod: &Value| {
             if wanted
                 .as_deref()
                 .is_some_and(|v| v != pod.resource_version())
@@ -158,8 +158,15 @@ async fn remove(
             conditions::set(&mut pod, condition, &format_time(Timestamp::now()));
             Ok(pod)
         };
-        let json =
-            verbs::update_object(core, cx, resource, UpdatePath::Admitted, &change, false).await?;
+        let json = verbs::update_object(
+            core,
+            cx,
+            resource,
+            UpdatePath::Admitted,
+            verbs::Change::Update(&change),
+            false,
+        )
+        .await?;
         if options.resource_version.is_some() {
             let pod = codec::decode(&json)?;
             options.resource_version = Some(pod.resource_version().to_owned());

@@ -2,15 +2,13 @@
 
 use api_machinery::Status;
 use http::StatusCode;
-use serde_json::Value;
 use validation::subresource_update_for;
 
 use crate::endpoints::body::RequestBody;
-use crate::endpoints::{Context, Response, decoding, render};
+use crate::endpoints::{Context, Response, render};
 use crate::handlers::verbs::UpdatePath;
-use crate::handlers::{Core, field_manager, verbs};
-use crate::registry::manager_versions::Conversions;
-use crate::registry::{Resource, prepare};
+use crate::handlers::{Core, verbs};
+use crate::registry::Resource;
 
 /// What a subresource changes; none if it does not show its object.
 pub(super) fn path(resource: &Resource, subresource: &str) -> Option<UpdatePath> {
@@ -35,23 +33,9 @@ pub(super) async fn run(
         }
         "patch" => verbs::patch_object(core, cx, resource, path, body).await?,
         _ => {
-            let dry_run = cx.query.dry_run("UpdateOptions")?;
-            let validation = cx.query.field_validation("UpdateOptions")?;
-            let body = body.read().await?;
-            let mut object = decoding::object(cx, resource, validation, &body)?;
-            prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
-            prepare::check_name(&object, &cx.info.name)?;
-            let change = |current: &Value, conversions: &Conversions| {
-                let object = path.narrowed(object.clone(), current);
-                Ok(field_manager::track(
-                    cx,
-                    resource,
-                    conversions,
-                    current,
-                    object,
-                ))
-            };
-            verbs::update_object(core, cx, resource, path, &change, dry_run).await?
+            verbs::replace_object(core, cx, resource, path, body)
+                .await?
+                .1
         }
     };
     render::object(cx, resource, StatusCode::OK, json)

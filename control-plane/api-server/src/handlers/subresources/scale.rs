@@ -12,8 +12,7 @@ use crate::endpoints::decoding::Expected;
 use crate::endpoints::negotiation::media_type;
 use crate::endpoints::{Context, Response, render, table};
 use crate::handlers::verbs::{Body, UpdatePath};
-use crate::handlers::{Core, field_manager, verbs, virtual_resources};
-use crate::registry::manager_versions::Conversions;
+use crate::handlers::{Core, verbs, virtual_resources};
 use crate::registry::{Resource, prepare};
 
 const EXPECTED: Expected<'static> = Expected {
@@ -45,7 +44,7 @@ pub(super) async fn run(
         true => ScaleUpdate::Patch(parse_merge_patch(&body)?),
         false => ScaleUpdate::Scale(virtual_resources::body_of(cx, &EXPECTED, &body)?),
     };
-    let change = |current: &Value, conversions: &Conversions| {
+    let change = |current: &Value| {
         let mut scale = match &wanted {
             ScaleUpdate::Scale(scale) => scale.clone(),
             ScaleUpdate::Patch(patch) => {
@@ -56,17 +55,18 @@ pub(super) async fn run(
         // A patch may have put anything anywhere: a text must not count as no replicas.
         virtual_resources::typed(&EXPECTED, &mut scale)?;
         prepare::ensure_namespace(resource, current.namespace(), &mut scale)?;
-        let object = changed(resource, current, &scale)?;
-        Ok(field_manager::track(
-            cx,
-            resource,
-            conversions,
-            current,
-            object,
-        ))
+        changed(resource, current, &scale)
     };
     let path = UpdatePath::Body(&BODY);
-    let json = verbs::update_object(core, cx, resource, path, &change, dry_run).await?;
+    let json = verbs::update_object(
+        core,
+        cx,
+        resource,
+        path,
+        verbs::Change::Update(&change),
+        dry_run,
+    )
+    .await?;
     response(cx, scale_of(resource, &render::served(resource, &json)?)?)
 }
 

@@ -6,7 +6,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::update::{UpdatePath, update_object};
+use super::update::{Change, UpdatePath, update_object};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::options::FieldValidation;
@@ -63,15 +63,17 @@ pub(super) async fn apply_object(
         }
         Ok(object)
     };
-    let outcome = match update_object(core, cx, resource, path, &change, dry_run).await {
-        Err(status) if status.is_not_found() && cx.info.subresource.is_empty() => {
-            super::create::require_create(core, cx)?;
-            let object = merged(None, &Conversions::default())?;
-            let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
-            (StatusCode::CREATED, created)
-        }
-        other => (StatusCode::OK, other?),
-    };
+    let outcome =
+        match update_object(core, cx, resource, path, Change::Apply(&change), dry_run).await {
+            Err(status) if status.is_not_found() && cx.info.subresource.is_empty() => {
+                super::create::require_create(core, cx)?;
+                let object = merged(None, &Conversions::default())?;
+                let created =
+                    super::create::create_applied(core, cx, resource, object, dry_run).await?;
+                (StatusCode::CREATED, created)
+            }
+            other => (StatusCode::OK, other?),
+        };
     decoding::report(cx, validation, &found.lock(), &expected)?;
     Ok(outcome)
 }

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, decoding, render};
+use crate::handlers::field_manager::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::{Resource, prepare};
@@ -29,7 +30,6 @@ pub(super) async fn run(
     let validation = cx.query.field_validation("CreateOptions")?;
     let body = body.read().await?;
     let object = decoding::object(cx, resource, validation, &body)?;
-    let object = field_manager::created(cx, resource, object);
     let created = create_object(core, cx, resource, object, dry_run).await?;
     render::object(cx, resource, StatusCode::CREATED, created)
 }
@@ -57,14 +57,41 @@ pub(super) async fn create_object(
     mut object: Value,
     dry_run: bool,
 ) -> Result<Bytes, Status> {
+    let attributes =
+        admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
+    if !core.reads_managed_fields(&attributes)
+        && let Some(owners) = Unparsed::created(cx, resource, &mut object)
+    {
+        return admit(core, cx, resource, attributes, object, owners).await;
+    }
+    let object = field_manager::created(cx, resource, object);
+    admit(core, cx, resource, attributes, object, Unparsed::default()).await
+}
+
+/// The same for the result of a server-side apply, which has its owners already.
+pub(super) async fn create_applied(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    object: Value,
+    dry_run: bool,
+) -> Result<Bytes, Status> {
+    let attributes =
+        admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
+    admit(core, cx, resource, attributes, object, Unparsed::default()).await
+}
+
+async fn admit(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    mut attributes: Attributes,
+    mut object: Value,
+    owners: Unparsed<'_>,
+) -> Result<Bytes, Status> {
     prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
-    let mut attributes =
-        admission_chain::attributes(cx, resource, Operation::Create, Some(object), None, dry_run);
-    attributes.name = attributes
-        .object
-        .as_ref()
-        .map(|o| o.name().to_owned())
-        .unwrap_or_default();
+    attributes.name = object.name().to_owned();
+    attributes.object = Some(object);
     if resource.is("", "namespaces") {
         attributes.namespace = attributes.name.clone();
     }
@@ -77,7 +104,7 @@ pub(super) async fn create_object(
         conversion.to_stored(&mut object);
         resource.strategy().default(&mut object);
     }
-    insert(core, cx, resource, attributes, object, base, dry_run).await
+    insert(core, cx, resource, attributes, object, base, owners).await
 }
 
 /// New objects have no version. Upstream's store says so last: whatever else is wrong is reported first.
@@ -103,8 +130,9 @@ async fn insert(
     mut attributes: Attributes,
     mut object: Value,
     base: Option<String>,
-    dry_run: bool,
+    owners: Unparsed<'_>,
 ) -> Result<Bytes, Status> {
+    let dry_run = attributes.dry_run;
     for sentence in resource.strategy().prepare_warnings(&object) {
         cx.warn(sentence);
     }
@@ -131,7 +159,7 @@ async fn insert(
         core.add_extra_ops(&mut extra_ops, &settled)?;
         let name = object.name().to_owned();
         let key = resource.key(&cx.info.namespace, &name);
-        let value = resource.encode(object).await?;
+        let value = owners.encode(resource, object).await?;
         if dry_run {
             return tried(core, resource, &key, &name, value).await;
         }

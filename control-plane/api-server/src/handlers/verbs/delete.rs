@@ -15,6 +15,7 @@ use super::update::served;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::{Context, Response, decoding, render};
+use crate::handlers::field_manager::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain};
 use crate::registry::Resource;
@@ -87,9 +88,21 @@ pub(crate) async fn delete_object(
     options: &DeleteOptions,
     check: Check<'_>,
 ) -> Result<Deleted, Status> {
+    delete_listed(core, cx, resource, name, None, options, check).await
+}
+
+/// The same for an object that may have been read already.
+pub(super) async fn delete_listed(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    name: &str,
+    listed: Option<Arc<CachedObject>>,
+    options: &DeleteOptions,
+    check: Check<'_>,
+) -> Result<Deleted, Status> {
     let key = resource.key(&cx.info.namespace, name);
-    let cache = resource.stored("delete")?;
-    let mut current = cache.get(&key);
+    let mut current = resource.stored("delete")?.get(&key).or(listed);
     let mut newest = current.is_none();
     for _ in 0..ATTEMPTS_LIMIT {
         if newest && current.is_none() {
@@ -145,23 +158,37 @@ async fn attempt(
     options: &DeleteOptions,
     check: Check<'_>,
 ) -> Result<(Outcome, bool, String), Status> {
-    let object = Arc::new(resource.parse(current));
+    let mut attributes =
+        admission_chain::attributes(cx, resource, Operation::Delete, None, None, options.dry_run);
+    let split = match core.reads_managed_fields(&attributes) {
+        true => None,
+        false => Unparsed::split(resource, &current.json),
+    };
+    let (object, owners) = split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));
+    let object = Arc::new(object);
     preconditions(resource, &object, options)?;
     check(&object)?;
     let uid = object.uid().to_owned();
     // A delete through a subresource is an eviction, which was admitted as such.
     if !core.plugins.is_empty() && cx.info.subresource.is_empty() {
-        let operation = Operation::Delete;
-        let old = Some(served(resource, &object));
-        let mut attributes =
-            admission_chain::attributes(cx, resource, operation, None, old, options.dry_run);
+        attributes.old = Some(served(resource, &object));
         attributes.name = object.name().to_owned();
         attributes.options = OperationOptions::Delete(options.clone().into());
         core.admit_and_validate(&mut attributes).await?;
     }
     let step = decide(resource, &object, options, Timestamp::now());
     let removes = matches!(step, Step::Remove);
-    let outcome = carry_out(core, cx, resource, current, &object, step, options.dry_run).await?;
+    let outcome = carry_out(
+        core,
+        cx,
+        resource,
+        current,
+        &object,
+        &owners,
+        step,
+        options.dry_run,
+    )
+    .await?;
     Ok((outcome, removes, uid))
 }
 

@@ -25,14 +25,25 @@ pub(super) async fn run(
 ) -> Result<Response, Status> {
     let options = delete::options(cx, body).await?;
     let (meta, objects) = list::read(core, cx, resource).await?;
-    let deletes = objects.iter().map(|object| async {
-        match delete::delete_object(core, cx, resource, object.name(), &options, &unchecked).await {
+    let options = &options;
+    let deletes = objects.clone().into_iter().map(|object| async move {
+        let listed = Some(object.clone());
+        match delete::delete_listed(
+            core,
+            cx,
+            resource,
+            object.name(),
+            listed,
+            options,
+            &unchecked,
+        )
+        .await
+        {
             Err(status) if !status.is_not_found() => Err(status),
             _ => Ok(()),
         }
     });
-    let running: Vec<_> = deletes.collect();
-    stream::iter(running)
+    stream::iter(deletes)
         .buffer_unordered(CONCURRENT)
         .try_collect::<()>()
         .await?;

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use admission::DeleteOptions;
-use api_machinery::{ObjectExt, ObjectMutExt, Status, Timestamp, format_time};
+use api_machinery::{ObjectExt, ObjectMutExt, Status, Timestamp, format_time, same};
 use serde_json::{Value, json};
 use validation::GarbageCollectionPolicy;
 
 use super::update::write_dry;
 use crate::endpoints::Context;
+use crate::handlers::field_manager::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, allocation, write};
 use crate::registry::Resource;
@@ -59,7 +60,7 @@ pub(super) fn decide(
     if waits && !graceful {
         mark(&mut marked, now);
     }
-    match marked == *object {
+    match same(&marked, object) {
         true => Step::Nothing,
         false => Step::Mark(marked),
     }
@@ -246,6 +247,7 @@ pub(super) async fn carry_out(
     resource: &Resource,
     current: &Arc<CachedObject>,
     object: &Value,
+    owners: &Unparsed<'_>,
     step: Step,
     dry_run: bool,
 ) -> Result<Outcome, Status> {
@@ -254,7 +256,7 @@ pub(super) async fn carry_out(
         Step::Nothing => Ok(Outcome::Unchanged),
         Step::Mark(mut marked) => {
             marked.remove_field(&["metadata", "resourceVersion"]);
-            let value = resource.encode(&marked).await?;
+            let value = owners.encode(resource, &mut marked).await?;
             if dry_run {
                 let json = write_dry(&value, current.revision)?;
                 return Ok(Outcome::Done(resource.shown(json).await?));

@@ -12,7 +12,6 @@ use crate::registry::Resource;
 use crate::storage::cache::{CachedObject, KindCache, Page, Selected};
 use crate::storage::errors::from_store;
 use crate::storage::scope::{ReadRevision, Scope};
-use crate::storage::store::{Entry, Revision, StoreError};
 
 pub(super) async fn run(
     core: &Core,
@@ -116,47 +115,17 @@ async fn select(
         // What the store has forgotten is gone for every reader at the same time, whatever a cache may still know.
         ReadRevision::At(revision) if !core.caches.remembers(revision) => Err(revision),
         ReadRevision::At(revision) => cache.select_at(revision, scope, page).ok_or(revision),
+        _ if !cache.holds_objects() => Err(core.caches.revision()),
         _ => Ok(cache.select(scope, page)),
     };
     let mut selected = match known {
         Ok(selected) if source.is_none() => return Ok(selected),
         Ok(selected) => selected,
-        Err(revision) => stored(core, &cache.prefix, scope, page, revision).await?,
+        Err(revision) => {
+            let stored = core.caches.select_stored(cache, scope, page, revision);
+            stored.await.map_err(from_store)?
+        }
     };
     selected.objects = resource.present(selected.objects).await?;
     Ok(selected)
-}
-
-/// The state at a revision, from the store.
-async fn stored(
-    core: &Core,
-    kind: &str,
-    scope: &Scope,
-    page: &Page,
-    revision: Revision,
-) -> Result<Selected, Status> {
-    let keys = scope.keys().starting_at(&page.from).in_store(kind);
-    // How many objects are passed over is known only once they were read.
-    let limit = if scope.is_unfiltered() { page.limit } else { 0 };
-    let read = core.store.range(keys, limit, revision).await;
-    let read = read.map_err(|error| match error {
-        StoreError::Compacted { .. } => Status::list_expired(),
-        other => from_store(other),
-    })?;
-    let behind = read.count.saturating_sub(read.entries.len() as u64);
-    let objects = read.entries.iter().filter_map(|e| stored_object(kind, e));
-    if !scope.is_unfiltered() {
-        return Ok(page.filter(objects, scope, revision));
-    }
-    Ok(Selected {
-        objects: objects.collect(),
-        revision,
-        more: read.more,
-        remaining: usize::try_from(behind).ok(),
-    })
-}
-
-fn stored_object(kind: &str, entry: &Entry) -> Option<Arc<CachedObject>> {
-    let key = std::str::from_utf8(&entry.key).ok()?.strip_prefix(kind)?;
-    CachedObject::new(key.into(), entry).map(Arc::new)
 }

@@ -12,14 +12,13 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::apply;
-use super::update::{UpdatePath, update_object};
+use super::update::{Change, UpdatePath, update_object};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::negotiation::media_type;
 use crate::endpoints::options::FieldValidation;
 use crate::endpoints::{Context, Response, decoding, render};
-use crate::handlers::{Core, field_manager};
-use crate::registry::manager_versions::Conversions;
+use crate::handlers::Core;
 use crate::registry::{Resource, prepare};
 
 /// What is understood, as a rejection lists it.
@@ -85,7 +84,7 @@ pub(crate) async fn patch_object(
         kind: &resource.kind.kind,
     };
     let found: Mutex<Vec<StrictError>> = Mutex::default();
-    let change = |current: &Value, conversions: &Conversions| {
+    let change = |current: &Value| {
         let mut object = patch.apply(resource, current)?;
         let mut empty = Vec::new();
         let refuse = |error: &DecodeError| match &patch {
@@ -106,16 +105,13 @@ pub(crate) async fn patch_object(
         if object.resource_version().is_empty() {
             object.set(&["metadata", "resourceVersion"], current.resource_version());
         }
-        let object = path.narrowed(object, current);
-        Ok(field_manager::track(
-            cx,
-            resource,
-            conversions,
-            current,
-            object,
-        ))
+        Ok(path.narrowed(object, current))
     };
-    let json = update_object(core, cx, resource, path, &change, dry_run).await?;
+    let change = match patch.may_touch_managed_fields() {
+        true => Change::Edit(&change),
+        false => Change::Update(&change),
+    };
+    let json = update_object(core, cx, resource, path, change, dry_run).await?;
     decoding::report(cx, validation, &found.lock(), &expected)?;
     Ok(json)
 }
@@ -147,6 +143,15 @@ impl Patch {
             }
             _ => Err(Status::unsupported_media_type(&MEDIA_TYPES)),
         }
+    }
+
+    fn may_touch_managed_fields(&self) -> bool {
+        let (Self::Merge(patch) | Self::Strategic(patch)) = self else {
+            return true;
+        };
+        // Directives end with the name of their field.
+        let mut members = patch.map(&["metadata"]).into_iter().flatten();
+        members.any(|(name, _)| name.ends_with("managedFields"))
     }
 
     /// The error for a patch that leads to an object that is none: it shows the patch, or what it leads to.

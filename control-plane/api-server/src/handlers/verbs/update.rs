@@ -4,22 +4,23 @@
 
 use std::sync::Arc;
 
-use admission::{CommitPlan, Operation};
-use api_machinery::{FieldErrors, ObjectExt, ObjectMutExt, Status, same, scan};
+use admission::{Attributes, CommitPlan, Operation};
+use api_machinery::{FieldErrors, ObjectExt, ObjectMutExt, Status, same};
 use bytes::Bytes;
 use http::StatusCode;
+use parking_lot::Mutex;
 use serde_json::Value;
 use validation::SubresourceUpdate;
 
 use super::delete_steps;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, decoding, render};
+use crate::handlers::field_manager::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
 use crate::storage::cache::CachedObject;
-use crate::storage::codec;
 
 /// Times that a change without a resourceVersion of its own is made again because others came first.
 const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
@@ -46,6 +47,11 @@ pub(crate) struct Body {
 }
 
 impl UpdatePath {
+    /// What the server changes by itself has none.
+    fn has_owner(self) -> bool {
+        !matches!(self, Self::Admitted)
+    }
+
     /// The object that a client sent, without what this path drops of it anyway: nobody comes to own that.
     pub fn narrowed(self, object: Value, current: &Value) -> Value {
         let Self::Part(part) = self else {
@@ -58,10 +64,20 @@ impl UpdatePath {
     }
 }
 
+type Make<'a> = &'a (dyn Fn(&Value) -> Result<Value, Status> + Send + Sync);
+type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
+
 /// Makes the new object from the current one, both in the served version. Called again when others came first, and when
-/// conversions that it asked for have arrived.
-pub(crate) type Change<'a> =
-    &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
+/// conversions have arrived.
+#[derive(Clone, Copy)]
+pub(crate) enum Change<'a> {
+    /// Its result does not depend on the current `managedFields`.
+    Update(Make<'a>),
+    /// It may read them, or edit a part of them.
+    Edit(Make<'a>),
+    /// It brings them up to date itself.
+    Apply(Merge<'a>),
+}
 
 pub(super) async fn run(
     core: &Core,
@@ -69,30 +85,44 @@ pub(super) async fn run(
     resource: &Resource,
     body: RequestBody,
 ) -> Result<Response, Status> {
+    let (status, json) = replace_object(core, cx, resource, UpdatePath::Main, body).await?;
+    render::object(cx, resource, status, json)
+}
+
+/// Replaces the object that the request names, or a part of it. Some kinds are created that way.
+///
+/// # Errors
+/// As for [`update_object`], and for a body that is no such object.
+pub(crate) async fn replace_object(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    path: UpdatePath,
+    body: RequestBody,
+) -> Result<(StatusCode, Bytes), Status> {
     let dry_run = cx.query.dry_run("UpdateOptions")?;
     let validation = cx.query.field_validation("UpdateOptions")?;
     let body = body.read().await?;
-    let mut object = decoding::object(cx, resource, validation, &body)?;
-    prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
-    prepare::check_name(&object, &cx.info.name)?;
-    if resource.strategy_options.creates_on_update && missing(core, cx, resource).await? {
-        super::create::require_create(core, cx)?;
-        object.remove_field(&["metadata", "resourceVersion"]);
-        let object = field_manager::created(cx, resource, object);
-        let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
-        return render::object(cx, resource, StatusCode::CREATED, created);
-    }
-    let change = |current: &Value, conversions: &Conversions| {
-        Ok(field_manager::track(
-            cx,
-            resource,
-            conversions,
-            current,
-            object.clone(),
-        ))
+    let decode = || {
+        let mut object = decoding::object(cx, resource, validation, &body)?;
+        prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
+        prepare::check_name(&object, &cx.info.name)?;
+        Ok::<_, Status>(object)
     };
-    let updated = update_object(core, cx, resource, UpdatePath::Main, &change, dry_run).await?;
-    render::object(cx, resource, StatusCode::OK, updated)
+    // A second attempt is rare: it decodes again, so that the first needs no clone.
+    let decoded = Mutex::new(Some(decode()?));
+    let object = || decoded.lock().take().map_or_else(decode, Ok);
+    let change = |current: &Value| Ok(path.narrowed(object()?, current));
+    let creates = matches!(path, UpdatePath::Main) && resource.strategy_options.creates_on_update;
+    match update_object(core, cx, resource, path, Change::Update(&change), dry_run).await {
+        Err(status) if creates && status.is_not_found() && missing(core, cx, resource).await? => {}
+        updated => return Ok((StatusCode::OK, updated?)),
+    }
+    super::create::require_create(core, cx)?;
+    let mut object = object()?;
+    object.remove_field(&["metadata", "resourceVersion"]);
+    let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
+    Ok((StatusCode::CREATED, created))
 }
 
 async fn missing(core: &Core, cx: &Context, resource: &Resource) -> Result<bool, Status> {
@@ -156,6 +186,69 @@ pub(crate) async fn update_object(
     ))
 }
 
+/// What a request makes of an object, before admission and validation.
+struct Draft<'a> {
+    old: Arc<Value>,
+    served_old: Arc<Value>,
+    object: Value,
+    owners: Unparsed<'a>,
+    /// Whether `owners` are those of the old object.
+    same_owners: bool,
+}
+
+impl<'a> Draft<'a> {
+    /// With `managedFields` as text. `None` also after an error, whose message may show the whole object.
+    fn unparsed(
+        cx: &Context,
+        resource: &Resource,
+        path: UpdatePath,
+        make: Make<'_>,
+        current: &'a CachedObject,
+    ) -> Option<Self> {
+        let (old, mut owners) = Unparsed::split(resource, &current.json)?;
+        let old = Arc::new(old);
+        let served_old = served(resource, &old);
+        let mut object = make(&served_old).ok()?;
+        let same_owners =
+            !path.has_owner() || owners.track(cx, resource, &served_old, &mut object)?;
+        Some(Self {
+            old,
+            served_old,
+            object,
+            owners,
+            same_owners,
+        })
+    }
+
+    async fn parsed(
+        cx: &Context,
+        resource: &Resource,
+        path: UpdatePath,
+        change: Change<'_>,
+        current: &CachedObject,
+    ) -> Result<Self, Status> {
+        let old = Arc::new(resource.parse(current));
+        let served_old = served(resource, &old);
+        let make = |conversions: &Conversions| match change {
+            Change::Apply(merge) => merge(&served_old, conversions),
+            Change::Update(make) | Change::Edit(make) => {
+                make(&served_old).map(|object| match path.has_owner() {
+                    true => field_manager::track(cx, resource, conversions, &served_old, object),
+                    false => object,
+                })
+            }
+        };
+        let object = Conversions::resolve(resource, make).await?;
+        Ok(Self {
+            old,
+            served_old,
+            object,
+            owners: Unparsed::default(),
+            same_owners: true,
+        })
+    }
+}
+
 async fn attempt_update(
     core: &Core,
     cx: &Context,
@@ -166,23 +259,30 @@ async fn attempt_update(
     current: &Arc<CachedObject>,
     attempt: usize,
 ) -> Result<Outcome, Status> {
-    // What the server changes by itself has no owner, and admission does not see it: the owners stay text.
-    let apart = match path {
-        UpdatePath::Admitted => scan::take_managed_fields(&current.json),
+    let attributes =
+        admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
+    let unparsed = match change {
+        Change::Update(make) if !core.reads_managed_fields(&attributes) => {
+            Draft::unparsed(cx, resource, path, make, current)
+        }
         _ => None,
     };
-    let old = Arc::new(match &apart {
-        Some((_, rest)) => codec::decode(rest)?,
-        None => resource.parse(current),
-    });
-    let served_old = served(resource, &old);
-    let mut object = Conversions::resolve(resource, |all| change(&served_old, all)).await?;
+    let Draft {
+        old,
+        served_old,
+        mut object,
+        owners,
+        same_owners,
+    } = match unparsed {
+        Some(draft) => draft,
+        None => Draft::parsed(cx, resource, path, change, current).await?,
+    };
     check_versions(resource, &mut object, &old)?;
     let (mut object, settled) = match path {
         UpdatePath::Admitted => (stored(resource, object), Vec::new()),
         _ => {
             let shown = served_old.clone();
-            validated(core, cx, resource, path, dry_run, object, &old, shown).await?
+            validated(core, cx, resource, path, attributes, object, &old, shown).await?
         }
     };
     if delete_steps::is_finished(resource, &object, &old) {
@@ -190,22 +290,17 @@ async fn attempt_update(
     }
     let mut extra_ops = allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?;
     core.add_extra_ops(&mut extra_ops, &settled)?;
-    let looks_same = same(&object, &old);
+    let looks_same = same_owners && same(&object, &old);
     if looks_same && resource.is_cached_as_stored(current) {
         return Ok(Outcome::Unchanged);
     }
     object.remove_field(&["metadata", "resourceVersion"]);
-    let mut value = resource.encode(&object).await?;
+    let value = owners.encode(resource, &mut object).await?;
     if looks_same && Box::pin(write::is_stored(core, resource, current, &value)).await? {
         return Ok(Outcome::Unchanged);
     }
-    if let Some((_, whole)) =
-        apart.and_then(|(owners, _)| scan::replace_managed_fields(&value, owners))
-    {
-        value = whole.into();
-    }
     // While they are in the processor's cache, and their memory can serve the next request.
-    drop((object, old, served_old));
+    drop((object, old, served_old, owners));
     if dry_run {
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
@@ -220,7 +315,7 @@ async fn validated(
     cx: &Context,
     resource: &Resource,
     path: UpdatePath,
-    dry_run: bool,
+    mut attributes: Attributes,
     mut object: Value,
     old: &Value,
     served_old: Arc<Value>,
@@ -236,10 +331,7 @@ async fn validated(
         ),
         None => (std::mem::take(&mut object), served_old.clone()),
     };
-    let operation = Operation::Update;
-    let (shown, shown_old) = (Some(shown), Some(shown_old));
-    let mut attributes =
-        admission_chain::attributes(cx, resource, operation, shown, shown_old, dry_run);
+    (attributes.object, attributes.old) = (Some(shown), Some(shown_old));
     core.admit(&mut attributes).await?;
     let admitted = attributes.object.take().unwrap_or_default();
     object = match body {

@@ -18,6 +18,7 @@ use crate::endpoints::websocket::{Messages, WebSocketClient};
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::registry::Resource;
+use crate::storage::errors::from_store;
 use crate::storage::scope::ReadRevision;
 
 /// How long a watch without `timeoutSeconds` lasts at least; at most twice that, so that not all end together.
@@ -50,7 +51,9 @@ pub(super) async fn run(
             resource
                 .wait_until_fresh(&core.caches, read_revision)
                 .await?;
-            cache.watch_from_now(scope, query.send_initial_events != Some(false))
+            let initial = query.send_initial_events != Some(false);
+            let watch = core.caches.watch_from_now(cache, scope, initial).await;
+            watch.map_err(from_store)?
         }
     };
     let timeout = match query.timeout_seconds {

@@ -13,7 +13,7 @@ use super::{CrdState, View};
 use crate::registry::Resource;
 use crate::registry::conversion::{Conversion, Converter, CustomVersions};
 use crate::registry::types::Types;
-use crate::storage::cache::{CachedObject, Caches, KindCache};
+use crate::storage::cache::{CachedObject, Caches, KindCache, Layout};
 use crate::storage::scope::Scope;
 
 /// A CRD with what was made of it.
@@ -45,7 +45,7 @@ impl CrdInfo {
         let key_prefix = format!("{prefix}/");
         let is_reserved = caches.is_reserved(&key_prefix);
         let cache = match is_reserved {
-            true => Arc::new(KindCache::new(key_prefix, None, Arc::default(), 0)),
+            true => Arc::new(KindCache::new(key_prefix, Layout::Whole, Arc::default(), 0)),
             false => caches.at_prefix(&key_prefix),
         };
         let mut crd = Self {

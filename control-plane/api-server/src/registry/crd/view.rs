@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::registry::conversion::Converter;
-use crate::storage::cache::{CachedObject, Caches, Change, KindCache};
+use crate::storage::cache::{CachedObject, Caches, Change, KindCache, Layout};
 use crate::storage::codec;
 use crate::storage::scope::Scope;
 use crate::storage::store::{Entry, Revision, StoreEvent};
@@ -64,7 +64,7 @@ impl View {
         converter: Arc<Converter>,
     ) -> Self {
         let revision = Arc::new(AtomicU64::new(0));
-        let cache = KindCache::new(source.prefix.clone(), None, revision.clone(), 0);
+        let cache = KindCache::new(source.prefix.clone(), Layout::Whole, revision.clone(), 0);
         Self {
             cache: Arc::new(cache),
             source,

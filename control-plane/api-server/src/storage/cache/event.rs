@@ -1,5 +1,6 @@
 //! One change of one object, with the lines that watchers get: made once, on first use, shared by all of them.
 
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -74,6 +75,15 @@ impl CacheEvent {
             .as_ref()
             .or(self.previous.as_ref())
             .map_or("", |o| &o.key)
+    }
+
+    /// The nodes that the object was or is bound to, each once.
+    pub fn nodes(&self) -> impl Iterator<Item = Cow<'_, str>> {
+        let [before, now] = [&self.previous, &self.current].map(|object| object.as_ref()?.node());
+        before
+            .filter(|before| now.as_ref() != Some(before))
+            .into_iter()
+            .chain(now)
     }
 
     /// The event as one line of a watch in the storage version.

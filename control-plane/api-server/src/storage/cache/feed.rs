@@ -15,23 +15,24 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::CachedObject;
 use super::KindCache;
+use super::object::NODE_FIELD;
+use super::objects::{Layout, Objects};
+use super::parsed::Parsed;
+use super::stored::RANGE_KEYS;
+use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::scope::ReadRevision;
-use crate::storage::store::{Entry, KeyRange, Revision, Store, StoreError, StoreEvent};
+use crate::storage::store::{KeyRange, Revision, Store, StoreError, StoreEvent};
 
 /// Revisions before the newest that are replayed at the start.
 const PREHISTORY_REVISIONS: Revision = 1000;
-/// Entries that one read of the first load fetches.
-const PAGE_ENTRIES: usize = 1000;
 /// How long the feed waits before it retries an unavailable store.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
-/// The field by which watches of pods are sorted: every node watches its own.
-const INDEXED_FIELD: &str = "spec.nodeName";
 
 /// All watch caches.
 pub(crate) struct Caches {
-    store: Arc<dyn Store>,
+    pub(super) store: Arc<dyn Store>,
+    pub parsed: Parsed,
     /// By key prefix. Those of custom resources are made when their first key or reader comes.
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
     /// The prefixes of built-in kinds.
@@ -66,20 +67,18 @@ impl Caches {
             let Some(prefix) = kind.storage_list_prefix(None) else {
                 continue;
             };
-            let indexed = kind
-                .selectable_fields
-                .iter()
-                .any(|f| f.label == INDEXED_FIELD);
-            let cache = KindCache::new(
-                prefix.clone(),
-                indexed.then_some(INDEXED_FIELD),
-                revision.clone(),
-                0,
-            );
+            let indexed = kind.selectable_fields.iter().any(|f| f.label == NODE_FIELD);
+            let layout = match indexed {
+                true => Layout::ByNode,
+                false if prefix == EVENTS_PREFIX => Layout::KeysOnly,
+                false => Layout::Whole,
+            };
+            let cache = KindCache::new(prefix.clone(), layout, revision.clone(), 0);
             kinds.insert(prefix, Arc::new(cache));
         }
         Self {
             store,
+            parsed: Parsed::default(),
             built_in: kinds.keys().cloned().collect(),
             kinds: RwLock::new(kinds),
             loaded: AtomicU64::new(0),
@@ -108,7 +107,13 @@ impl Caches {
         let make = || {
             // Whatever was written below the prefix since then would have made the cache.
             let since = self.loaded.load(Ordering::Acquire);
-            KindCache::new(prefix.to_owned(), None, self.revision.clone(), since).into()
+            KindCache::new(
+                prefix.to_owned(),
+                Layout::Whole,
+                self.revision.clone(),
+                since,
+            )
+            .into()
         };
         let mut kinds = self.kinds.write();
         kinds.entry(prefix.to_owned()).or_insert_with(make).clone()
@@ -168,6 +173,7 @@ impl Caches {
             Err(_) => return done,
         };
         self.oldest.fetch_max(oldest, Ordering::AcqRel);
+        self.all().iter().for_each(|cache| cache.compact(revision));
         done
     }
 
@@ -226,29 +232,16 @@ impl Caches {
     async fn load(&self) -> Result<Revision, StoreError> {
         let newest = self.store.read_index().await?;
         let wanted = newest.saturating_sub(PREHISTORY_REVISIONS).max(1);
-        let (at, entries) = match self.read_all(wanted).await {
+        let (at, mut loaded) = match self.read_all(wanted).await {
             Err(StoreError::Compacted { compacted, .. }) => {
                 let at = compacted.clamp(wanted, newest);
                 (at, self.read_all(at).await?)
             }
             other => (wanted, other?),
         };
-        self.loaded.store(at, Ordering::Release);
-        let mut loaded: BTreeMap<String, BTreeMap<Arc<str>, Arc<CachedObject>>> = BTreeMap::new();
-        for entry in &entries {
-            let Some((cache, key)) = self.owner(&entry.key) else {
-                continue;
-            };
-            if let Some(object) = CachedObject::new(key.into(), entry) {
-                let objects = match loaded.get_mut(&cache.prefix) {
-                    Some(objects) => objects,
-                    None => loaded.entry(cache.prefix.clone()).or_default(),
-                };
-                objects.insert(object.key.clone(), Arc::new(object));
-            }
-        }
         for cache in self.all() {
-            cache.reset(loaded.remove(&cache.prefix).unwrap_or_default(), at);
+            let objects = loaded.remove(&cache.prefix);
+            cache.replace(objects.unwrap_or_else(|| Objects::new(cache.layout)), at);
         }
         if at >= newest {
             self.publish(at);
@@ -256,22 +249,55 @@ impl Caches {
         Ok(at)
     }
 
-    async fn read_all(&self, revision: Revision) -> Result<Vec<Entry>, StoreError> {
-        let mut range = KeyRange::prefix(STORAGE_ROOT.as_bytes());
-        let mut entries: Vec<Entry> = Vec::new();
-        loop {
-            let page = self
-                .store
-                .range(range.clone(), PAGE_ENTRIES, revision)
-                .await?;
-            entries.extend(page.entries);
-            match entries.last() {
-                Some(last) if page.more => {
-                    range.start = Bytes::from([&last.key[..], b"\0"].concat())
-                }
-                _ => return Ok(entries),
+    /// The objects of each key prefix. The keys come first, so that the values can be read in short ranges.
+    async fn read_all(&self, revision: Revision) -> Result<BTreeMap<String, Objects>, StoreError> {
+        let keys = self
+            .store
+            .keys(KeyRange::prefix(STORAGE_ROOT.as_bytes()), revision)
+            .await?;
+        self.loaded.store(revision, Ordering::Release);
+        let mut loaded = BTreeMap::new();
+        let mut rest = keys.as_slice();
+        while let Some(first) = rest.first() {
+            let Some((cache, _)) = self.owner(first) else {
+                rest = &rest[1..];
+                continue;
+            };
+            let own = rest.partition_point(|key| key.starts_with(cache.prefix.as_bytes()));
+            loaded.insert(
+                cache.prefix.clone(),
+                self.read_kind(&cache, &rest[..own], revision).await?,
+            );
+            rest = &rest[own..];
+        }
+        Ok(loaded)
+    }
+
+    async fn read_kind(
+        &self,
+        cache: &KindCache,
+        keys: &[Bytes],
+        revision: Revision,
+    ) -> Result<Objects, StoreError> {
+        let mut objects = Objects::new(cache.layout);
+        if !cache.holds_objects() {
+            let keys = keys
+                .iter()
+                .flat_map(|key| std::str::from_utf8(&key[cache.prefix.len()..]));
+            keys.for_each(|key| objects.insert_key(key));
+            return Ok(objects);
+        }
+        for keys in keys.chunks(RANGE_KEYS) {
+            let range = KeyRange {
+                start: keys[0].clone(),
+                end: [&keys[keys.len() - 1][..], b"\0"].concat().into(),
+            };
+            let entries = self.store.range(range, 0, revision).await?.entries;
+            for object in entries.iter().filter_map(|entry| cache.object(entry)) {
+                objects.insert(&object);
             }
         }
+        Ok(objects)
     }
 
     /// The cache that a key belongs to, and the rest of the key.

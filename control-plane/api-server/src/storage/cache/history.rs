@@ -12,6 +12,8 @@ use crate::storage::store::Revision;
 const EVENTS_LIMIT: usize = 8192;
 /// Bytes of objects that one kind's changes hold at most, once there are more than [`EVENTS_RETAINED`] of them.
 const BYTES_LIMIT: usize = 4 << 20;
+/// So many bytes more for each object of the kind: its lists take longer, and must still be followed by a watch.
+const BYTES_PER_OBJECT: usize = 256;
 /// Changes that are remembered whatever their size.
 const EVENTS_RETAINED: usize = 128;
 
@@ -38,12 +40,22 @@ impl History {
         self.since
     }
 
-    pub fn push(&mut self, event: Arc<CacheEvent>) {
+    /// `objects` is the size of the kind.
+    pub fn push(&mut self, event: Arc<CacheEvent>, objects: usize) {
         self.bytes += event.weight();
         self.events.push_back(event);
-        while self.events.len() > EVENTS_LIMIT
-            || (self.bytes > BYTES_LIMIT && self.events.len() > EVENTS_RETAINED)
-        {
+        let bytes_limit = BYTES_LIMIT + objects * BYTES_PER_OBJECT;
+        self.trim(|history| history.events.len() > EVENTS_LIMIT || history.bytes > bytes_limit);
+    }
+
+    /// Forgets changes up to `revision`.
+    pub fn compact(&mut self, revision: Revision) {
+        self.trim(|history| history.events[0].revision <= revision);
+        self.events.shrink_to_fit();
+    }
+
+    fn trim(&mut self, is_too_long: impl Fn(&Self) -> bool) {
+        while self.events.len() > EVENTS_RETAINED && is_too_long(self) {
             let Some(oldest) = self.events.pop_front() else {
                 break;
             };

@@ -11,18 +11,18 @@ use parking_lot::{Mutex, RwLock};
 use super::CachedObject;
 use super::event::CacheEvent;
 use super::history::History;
+use super::objects::{Layout, Objects};
 use super::watch::Watch;
 use super::watcher::{Interest, Watchers};
 use crate::storage::scope::{Keys, Scope};
-use crate::storage::store::{Revision, StoreEvent};
+use crate::storage::store::{Entry, Revision, StoreEvent};
 
 /// The objects of one kind.
 #[derive(Debug)]
 pub(crate) struct KindCache {
     /// The key prefix of the kind, with its slash: `/registry/pods/`.
     pub prefix: String,
-    /// A field by whose value watchers are indexed (`spec.nodeName`).
-    index: Option<&'static str>,
+    pub(super) layout: Layout,
     state: RwLock<State>,
     watchers: Mutex<Watchers>,
     /// [`KindCache::changed`], for those who ask at every request.
@@ -33,7 +33,7 @@ pub(crate) struct KindCache {
 
 #[derive(Debug)]
 struct State {
-    objects: BTreeMap<Arc<str>, Arc<CachedObject>>,
+    objects: Objects,
     history: History,
     /// Revision of the newest change.
     changed: Revision,
@@ -62,25 +62,56 @@ pub(crate) struct Page {
 
 impl KindCache {
     /// An empty cache. `since` is the revision after which every change will be applied to it.
-    pub fn new(
-        prefix: String,
-        index: Option<&'static str>,
-        revision: Arc<AtomicU64>,
-        since: Revision,
-    ) -> Self {
+    pub fn new(prefix: String, layout: Layout, revision: Arc<AtomicU64>, since: Revision) -> Self {
         let state = State {
-            objects: BTreeMap::new(),
+            objects: Objects::new(layout),
             history: History::new(since),
             changed: since,
         };
         Self {
             prefix,
-            index,
+            layout,
             state: RwLock::new(state),
             watchers: Mutex::default(),
             changes: Arc::new(AtomicU64::new(since)),
             revision,
         }
+    }
+
+    /// If not, it finds no object: they are read through [`Caches`](super::Caches).
+    pub fn holds_objects(&self) -> bool {
+        self.layout != Layout::KeysOnly
+    }
+
+    /// An entry of the store as an object of this kind.
+    pub(super) fn object(&self, entry: &Entry) -> Option<Arc<CachedObject>> {
+        let key = std::str::from_utf8(&entry.key)
+            .ok()?
+            .strip_prefix(&self.prefix)?;
+        CachedObject::new(key.into(), entry).map(Arc::new)
+    }
+
+    pub(super) fn nth_key(&self, keys: &Keys, n: usize) -> Option<String> {
+        self.state
+            .read()
+            .objects
+            .keys(keys)
+            .nth(n)
+            .map(str::to_owned)
+    }
+
+    pub(super) fn count(&self, keys: &Keys) -> usize {
+        self.state.read().objects.keys(keys).count()
+    }
+
+    /// The objects among the keys that are bound to a node.
+    pub fn on_node(&self, keys: &Keys, node: &str) -> Vec<Arc<CachedObject>> {
+        let state = self.state.read();
+        let candidates = state.objects.candidates(keys, Some(node));
+        candidates
+            .filter(|object| object.node().as_deref() == Some(node))
+            .cloned()
+            .collect()
     }
 
     pub fn get(&self, key: &str) -> Option<Arc<CachedObject>> {
@@ -112,9 +143,13 @@ impl KindCache {
         let state = self.state.read();
         let revision = self.exact(&state);
         if scope.is_unfiltered() {
-            return page.take(state.within(&keys), revision);
+            return page.take(state.objects.within(&keys), revision);
         }
-        let candidates: Vec<_> = state.within(&keys).cloned().collect();
+        let candidates: Vec<_> = state
+            .objects
+            .candidates(&keys, scope.node())
+            .cloned()
+            .collect();
         drop(state);
         page.filter(candidates, scope, revision)
     }
@@ -123,10 +158,16 @@ impl KindCache {
     pub fn select_at(&self, revision: Revision, scope: &Scope, page: &Page) -> Option<Selected> {
         let keys = scope.keys().starting_at(&page.from);
         let state = self.state.read();
-        if revision > self.exact(&state) || revision < state.history.since() {
+        if !self.holds_objects()
+            || revision > self.exact(&state)
+            || revision < state.history.since()
+        {
             return None;
         }
-        let then = with_past(state.within(&keys), state.history.undo(revision, &keys));
+        let then = with_past(
+            state.objects.candidates(&keys, scope.node()),
+            state.history.undo(revision, &keys),
+        );
         if scope.is_unfiltered() {
             return Some(page.take(then, revision));
         }
@@ -140,7 +181,11 @@ impl KindCache {
         let state = self.state.read();
         let revision = self.exact(&state);
         let mut existing: Vec<_> = match initial {
-            true => state.within(scope.keys()).cloned().collect(),
+            true => state
+                .objects
+                .candidates(scope.keys(), scope.node())
+                .cloned()
+                .collect(),
             false => Vec::new(),
         };
         let watcher = self
@@ -166,9 +211,11 @@ impl KindCache {
         if revision < state.history.since() {
             return Err(state.history.since());
         }
+        let node = scope.node().filter(|_| self.layout == Layout::ByNode);
         let missed = state.history.after(revision);
         let backlog = missed
             .filter(|event| scope.keys().contain(event.key()))
+            .filter(|event| node.is_none_or(|node| event.nodes().any(|own| own == node)))
             .cloned()
             .collect();
         let start = self.exact(&state).max(revision);
@@ -179,6 +226,14 @@ impl KindCache {
 
     /// Replaces everything: the first load, or a new one after history was lost.
     pub fn reset(&self, objects: BTreeMap<Arc<str>, Arc<CachedObject>>, revision: Revision) {
+        let mut all = Objects::new(self.layout);
+        for object in objects.values() {
+            all.insert(object);
+        }
+        self.replace(all, revision);
+    }
+
+    pub(super) fn replace(&self, objects: Objects, revision: Revision) {
         let mut state = self.state.write();
         *state = State {
             objects,
@@ -191,7 +246,7 @@ impl KindCache {
 
     /// Gives objects another form, which is no change: no watcher is notified, but nobody can go back to before it either.
     pub fn renew(&self, form: impl Fn(&CachedObject) -> Option<Arc<CachedObject>>) {
-        let objects: Vec<_> = self.state.read().objects.values().cloned().collect();
+        let objects = self.all(&Scope::everything());
         let renewed: Vec<_> = objects
             .iter()
             .filter_map(|old| Some((old, form(old)?)))
@@ -201,13 +256,18 @@ impl KindCache {
         }
         let mut state = self.state.write();
         for (old, new) in renewed {
-            let slot = state.objects.get_mut(&old.key);
-            if let Some(slot) = slot.filter(|slot| Arc::ptr_eq(slot, old)) {
-                *slot = new;
+            let held = state.objects.get(&old.key);
+            if held.is_some_and(|held| Arc::ptr_eq(held, old)) {
+                state.objects.insert(&new);
             }
         }
         let since = self.exact(&state);
         state.history = History::new(since);
+    }
+
+    /// Forgets changes up to `revision`.
+    pub(super) fn compact(&self, revision: Revision) {
+        self.state.write().history.compact(revision);
     }
 
     /// Ends all watches: those who read them start again, and learn what has become of the kind.
@@ -220,7 +280,7 @@ impl KindCache {
         let mut state = self.state.write();
         let events: Vec<Arc<CacheEvent>> = changes
             .iter()
-            .filter_map(|change| state.apply(change, &self.prefix))
+            .filter_map(|change| self.apply_one(&mut state, change))
             .collect();
         self.changes.store(state.changed, Ordering::Release);
         drop(state);
@@ -240,25 +300,17 @@ impl KindCache {
         if let Some((namespace, _)) = key.split_once('/') {
             watchers.dispatch(event, Interest::Namespace(namespace.into()));
         }
-        let Some(index) = self.index else { return };
-        let value = |o: &Option<Arc<CachedObject>>| {
-            o.as_ref()
-                .and_then(|o| o.field(index).map(|v| v.as_ref().into()))
-        };
-        let (now, before): (Option<Box<str>>, Option<Box<str>>) =
-            (value(&event.current), value(&event.previous));
-        if let Some(before) = before.filter(|b| now.as_ref() != Some(b)) {
-            watchers.dispatch(event, Interest::Node(before));
-        }
-        if let Some(now) = now {
-            watchers.dispatch(event, Interest::Node(now));
+        if self.layout == Layout::ByNode {
+            for node in event.nodes() {
+                watchers.dispatch(event, Interest::Node(node.into()));
+            }
         }
     }
 
     /// What a watcher of a scope must hear of. Only pods are indexed by their node, though other kinds may have such a field.
     fn interest(&self, scope: &Scope) -> Interest {
         match scope.interest() {
-            Interest::Node(_) if self.index.is_none() => Interest::All,
+            Interest::Node(_) if self.layout != Layout::ByNode => Interest::All,
             interest => interest,
         }
     }
@@ -267,19 +319,15 @@ impl KindCache {
     fn exact(&self, state: &State) -> Revision {
         self.revision.load(Ordering::Acquire).max(state.changed)
     }
-}
 
-impl State {
-    fn within(&self, keys: &Keys) -> impl Iterator<Item = &Arc<CachedObject>> {
-        let objects = self.objects.range::<str, _>(keys.bounds());
-        objects.map(|(_, object)| object)
-    }
-
-    fn apply(&mut self, change: &StoreEvent, prefix: &str) -> Option<Arc<CacheEvent>> {
+    fn apply_one(&self, state: &mut State, change: &StoreEvent) -> Option<Arc<CacheEvent>> {
         let key = std::str::from_utf8(&change.key)
             .ok()?
-            .strip_prefix(prefix)?;
-        let key: Arc<str> = key.into();
+            .strip_prefix(&self.prefix)?;
+        let key: Arc<str> = state
+            .objects
+            .get(key)
+            .map_or_else(|| key.into(), |held| held.key.clone());
         let current = change.current.as_ref().and_then(|entry| {
             let object = CachedObject::new(key.clone(), entry);
             if object.is_none() {
@@ -287,16 +335,30 @@ impl State {
             }
             object.map(Arc::new)
         });
-        let previous = match &current {
-            Some(object) => self.objects.insert(key, object.clone()),
-            None => self.objects.remove(&key),
+        let before = state.objects.len();
+        let mut previous = match &current {
+            Some(object) => state.objects.insert(object),
+            None => state.objects.remove(&key),
         };
-        self.changed = change.revision;
+        state.changed = change.revision;
+        let existed = state.objects.len() < before + usize::from(current.is_some());
+        if existed && !self.holds_objects() {
+            previous = change
+                .previous
+                .as_ref()
+                .and_then(|entry| self.object(entry));
+            if previous.is_none() {
+                // A compaction took it. Watchers cannot be told what changed, so they start again.
+                state.history = History::new(change.revision);
+                self.end_watches();
+                return None;
+            }
+        }
         if current.is_none() && previous.is_none() {
             return None;
         }
         let event = Arc::new(CacheEvent::new(change.revision, current, previous));
-        self.history.push(event.clone());
+        state.history.push(event.clone(), state.objects.held());
         Some(event)
     }
 }
@@ -334,7 +396,7 @@ impl Page {
         }
     }
 
-    fn at_most(&self) -> usize {
+    pub(super) fn at_most(&self) -> usize {
         match self.limit {
             0 => usize::MAX,
             limit => limit,

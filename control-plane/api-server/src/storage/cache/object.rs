@@ -1,10 +1,12 @@
 //! One object at one revision, as the bytes that a client gets.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use api_machinery::{ObjectMutExt, ProtobufObject, parse_stored, scan};
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::encoded::{Encoded, Lengths};
@@ -13,6 +15,9 @@ use crate::storage::store::{Entry, Revision};
 
 /// What the resourceVersion is written as.
 const MEMBER: &[u8] = b"\"resourceVersion\":\"";
+
+/// The field by which objects and their watchers are indexed: every node reads its own pods.
+pub(super) const NODE_FIELD: &str = "spec.nodeName";
 
 /// Key and value.
 type Label = (Box<str>, Box<str>);
@@ -30,7 +35,10 @@ pub(crate) struct CachedObject {
     untyped_at: u32,
     pub revision: Revision,
     labels: OnceLock<Box<[Label]>>,
-    value: OnceLock<Arc<Value>>,
+    /// Where the raw value of [`NODE_FIELD`] is in `json`; empty if there is none.
+    node_at: OnceLock<Range<u32>>,
+    /// See [`Parsed`](super::parsed::Parsed).
+    pub(super) parsed: Mutex<Option<Arc<Value>>>,
     protobuf: OnceLock<Box<Encoded>>,
 }
 
@@ -45,7 +53,8 @@ impl CachedObject {
             version_at,
             revision: entry.mod_revision,
             labels: OnceLock::new(),
-            value: OnceLock::new(),
+            node_at: OnceLock::new(),
+            parsed: Mutex::default(),
             protobuf: OnceLock::new(),
         })
     }
@@ -107,13 +116,22 @@ impl CachedObject {
 
     /// The text of the scalar at a path (dots between names).
     pub fn field(&self, path: &str) -> Option<Cow<'_, str>> {
+        if path == NODE_FIELD {
+            return self.node();
+        }
         let path: Vec<&str> = path.split('.').collect();
         scan::text(scan::find(&self.json, &path)?)
     }
 
-    /// The parsed object, kept and shared. For readers that come back; others parse [`CachedObject::json`] themselves.
-    pub fn value(&self) -> &Arc<Value> {
-        self.value.get_or_init(|| Arc::new(self.parse()))
+    /// The text of [`NODE_FIELD`].
+    pub fn node(&self) -> Option<Cow<'_, str>> {
+        let find = || {
+            let raw = scan::find(&self.json, &["spec", "nodeName"])?;
+            let start = raw.as_ptr().addr() - self.json.as_ptr().addr();
+            Some(u32::try_from(start).ok()?..u32::try_from(start + raw.len()).ok()?)
+        };
+        let at = self.node_at.get_or_init(|| find().unwrap_or_default());
+        scan::text(&self.json[at.start as usize..at.end as usize])
     }
 
     /// The object in protobuf form, shared by all who read it so if the budget allows caching it. Empty for bytes that are no
@@ -165,6 +183,14 @@ impl CachedObject {
     /// The parsed object, not kept.
     pub fn parse(&self) -> Value {
         parse_stored(&self.json).unwrap_or_default()
+    }
+
+    /// The same with `null` for `managedFields`.
+    pub fn parse_without_managed_fields(&self) -> Value {
+        match scan::take_managed_fields(&self.json) {
+            Some((_, rest)) => parse_stored(&rest).unwrap_or_default(),
+            None => self.parse(),
+        }
     }
 }
 

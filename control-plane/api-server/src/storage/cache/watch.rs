@@ -14,9 +14,9 @@ use crate::storage::store::Revision;
 #[derive(Debug)]
 pub(crate) struct Watch {
     scope: Arc<Scope>,
-    existing: std::vec::IntoIter<Arc<CachedObject>>,
+    pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
     /// The revision at which `existing` is all that exists; none once that was sent, or if nobody asked.
-    complete: Option<Revision>,
+    pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
 }
@@ -56,12 +56,19 @@ impl Watch {
         }
     }
 
+    /// Lets the watch fall much further behind before it is cut off: for informers in this process, which would start over.
+    pub fn allow_lag(&self) {
+        self.watcher.allow_lag();
+    }
+
     /// What is there to be sent, without waiting.
     pub fn next_change(&mut self) -> Option<Change> {
         if let Some(object) = self.existing.next() {
             return Some(Change::Exists(object));
         }
         if let Some(revision) = self.complete.take() {
+            // Frees the emptied buffer.
+            self.existing = Vec::new().into_iter();
             return Some(Change::Complete(revision));
         }
         while let Some(event) = self.events.pop_front() {
@@ -76,7 +83,10 @@ impl Watch {
     pub fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         self.watcher.poll(cx).map(|events| match events {
             WatcherEvents::Events(events) => {
-                self.events.extend(events);
+                match self.events.is_empty() {
+                    true => self.events = events,
+                    false => self.events.extend(events),
+                }
                 true
             }
             WatcherEvents::Closed => false,

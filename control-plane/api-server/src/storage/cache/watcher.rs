@@ -3,10 +3,11 @@
 //! The feed only ever appends; a watcher that lets its queue run full is cut off and starts again from the last
 //! resourceVersion that it saw, so that it delays nobody and holds no memory.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
+use foldhash::HashMap;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
@@ -17,6 +18,8 @@ use crate::storage::store::Revision;
 const QUEUE_LIMIT: usize = 8192;
 /// Bytes of the objects in these changes at most, once more than [`EVENTS_RETAINED`] wait.
 const QUEUE_BYTES_LIMIT: usize = 8 << 20;
+/// Both limits are so many times higher for a watcher that may lag.
+const LAG_FACTOR: usize = 32;
 /// Changes that may wait whatever their size.
 const EVENTS_RETAINED: usize = 16;
 
@@ -37,6 +40,7 @@ struct Queue {
     bytes: usize,
     /// The watcher is cut off: it was too slow, or the cache started over.
     closed: bool,
+    may_lag: bool,
 }
 
 #[derive(Debug)]
@@ -60,6 +64,10 @@ pub(crate) enum WatcherEvents {
 }
 
 impl Watcher {
+    pub fn allow_lag(&self) {
+        self.0.queue.lock().may_lag = true;
+    }
+
     /// Takes all that waits.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<WatcherEvents> {
         if let Some(events) = self.take() {
@@ -84,6 +92,8 @@ impl Watcher {
 pub(super) struct Watchers {
     by_interest: HashMap<Interest, Vec<Weak<Shared>>>,
     len: usize,
+    /// `len` after the last sweep.
+    swept: usize,
 }
 
 impl Watchers {
@@ -94,13 +104,14 @@ impl Watchers {
         backlog: VecDeque<Arc<CacheEvent>>,
     ) -> Watcher {
         // Watchers that went away unseen are cleared out each time their number could have doubled.
-        if self.len.is_power_of_two() {
+        if self.len >= 2 * self.swept {
             self.sweep();
         }
         let queue = Mutex::new(Queue {
             bytes: backlog.iter().map(|event| event.weight()).sum(),
             events: backlog,
             closed: false,
+            may_lag: false,
         });
         let shared = Arc::new(Shared {
             queue,
@@ -138,6 +149,7 @@ impl Watchers {
             !watchers.is_empty()
         });
         self.len = self.by_interest.values().map(Vec::len).sum();
+        self.swept = self.len;
     }
 
     /// Cuts everyone off.
@@ -164,7 +176,10 @@ impl Shared {
         let mut queue = self.queue.lock();
         let waiting = queue.events.len();
         let bytes = queue.bytes + event.weight();
-        if waiting >= QUEUE_LIMIT || (bytes > QUEUE_BYTES_LIMIT && waiting >= EVENTS_RETAINED) {
+        let factor = if queue.may_lag { LAG_FACTOR } else { 1 };
+        if waiting >= factor * QUEUE_LIMIT
+            || (bytes > factor * QUEUE_BYTES_LIMIT && waiting >= EVENTS_RETAINED)
+        {
             *queue = Queue {
                 closed: true,
                 ..Queue::default()

@@ -262,6 +262,10 @@ impl Store for EncryptedStore {
         Ok(result)
     }
 
+    async fn keys(&self, range: KeyRange, revision: Revision) -> Result<Vec<Bytes>, StoreError> {
+        self.inner().keys(range, revision).await
+    }
+
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
         let encrypts = |op: &Op| matches!(op, Op::Put { key, .. } if is_encrypted(key));
         if txn.then.iter().chain(&txn.otherwise).any(encrypts) {

@@ -51,7 +51,12 @@ fn sent(mut watch: Watch) -> (BTreeSet<String>, BTreeSet<String>) {
 
 #[test]
 fn a_namespace_ends_where_the_next_one_begins() {
-    let cache = KindCache::new("/registry/secrets/".into(), None, Arc::default(), 0);
+    let cache = KindCache::new(
+        "/registry/secrets/".into(),
+        Layout::Whole,
+        Arc::default(),
+        0,
+    );
     cache.reset(BTreeMap::new(), 1);
     let mut revision = 1;
     let mut write = |name: &str| {

@@ -1,0 +1,125 @@
+//! The present objects of one kind in key order, with their index.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::CachedObject;
+use crate::storage::scope::Keys;
+
+/// What a cache holds of its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    Whole,
+    /// The objects, and an index by `spec.nodeName`.
+    ByNode,
+    /// Only the keys, and recent changes: the objects are read from the store.
+    KeysOnly,
+}
+
+#[derive(Debug)]
+pub(super) struct Objects {
+    layout: Layout,
+    by_key: BTreeMap<Arc<str>, Arc<CachedObject>>,
+    by_node: BTreeMap<Box<str>, BTreeSet<Arc<str>>>,
+    /// With [`Layout::KeysOnly`], in place of `by_key`.
+    keys: BTreeSet<Box<str>>,
+}
+
+impl Objects {
+    pub fn new(layout: Layout) -> Self {
+        Self {
+            layout,
+            by_key: BTreeMap::new(),
+            by_node: BTreeMap::new(),
+            keys: BTreeSet::new(),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.held() + self.keys.len()
+    }
+
+    /// How many objects are in memory.
+    pub fn held(&self) -> usize {
+        self.by_key.len()
+    }
+
+    pub fn get(&self, key: &str) -> Option<&Arc<CachedObject>> {
+        self.by_key.get(key)
+    }
+
+    pub fn keys(&self, keys: &Keys) -> impl Iterator<Item = &str> {
+        let held = self
+            .by_key
+            .range::<str, _>(keys.bounds())
+            .map(|(key, _)| &**key);
+        held.chain(self.keys.range::<str, _>(keys.bounds()).map(|key| &**key))
+    }
+
+    pub fn within(&self, keys: &Keys) -> impl Iterator<Item = &Arc<CachedObject>> {
+        let objects = self.by_key.range::<str, _>(keys.bounds());
+        objects.map(|(_, object)| object)
+    }
+
+    /// As [`Objects::within`], but where there is an index only those that are bound to `node`.
+    pub fn candidates<'a>(
+        &'a self,
+        keys: &'a Keys,
+        node: Option<&str>,
+    ) -> Box<dyn Iterator<Item = &'a Arc<CachedObject>> + 'a> {
+        let Some(node) = node.filter(|_| self.layout == Layout::ByNode) else {
+            return Box::new(self.within(keys));
+        };
+        let bound = self.by_node.get(node).into_iter();
+        let bound = bound.flat_map(|bound| bound.range::<str, _>(keys.bounds()));
+        Box::new(bound.filter_map(|key| self.get(key)))
+    }
+
+    /// Returns the object that was held before.
+    pub fn insert(&mut self, object: &Arc<CachedObject>) -> Option<Arc<CachedObject>> {
+        if self.layout == Layout::KeysOnly {
+            self.insert_key(&object.key);
+            return None;
+        }
+        let previous = self.by_key.insert(object.key.clone(), object.clone());
+        self.reindex(&object.key, previous.as_deref(), Some(object));
+        previous
+    }
+
+    /// For [`Layout::KeysOnly`].
+    pub fn insert_key(&mut self, key: &str) {
+        self.keys.insert(key.into());
+    }
+
+    /// Returns the object that was held.
+    pub fn remove(&mut self, key: &str) -> Option<Arc<CachedObject>> {
+        self.keys.remove(key);
+        let previous = self.by_key.remove(key)?;
+        self.reindex(&previous.key, Some(&previous), None);
+        Some(previous)
+    }
+
+    fn reindex(&mut self, key: &Arc<str>, old: Option<&CachedObject>, new: Option<&CachedObject>) {
+        if self.layout != Layout::ByNode {
+            return;
+        }
+        let [old, new] = [old, new].map(|object| object?.node());
+        if old == new {
+            return;
+        }
+        if let Some(node) = old.as_deref()
+            && let Some(bound) = self.by_node.get_mut(node)
+        {
+            bound.remove(key);
+            if bound.is_empty() {
+                self.by_node.remove(node);
+            }
+        }
+        if let Some(node) = new {
+            self.by_node
+                .entry(node.into())
+                .or_default()
+                .insert(key.clone());
+        }
+    }
+}

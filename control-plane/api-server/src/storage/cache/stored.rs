@@ -1,0 +1,85 @@
+//! Reads from the store what a cache does not hold: Events, and states that are older than its history.
+//!
+//! The store counts every key of a range, whatever the limit. So ranges are cut into short ones at keys that the cache knows;
+//! the objects that are found do not depend on where.
+
+use std::sync::Arc;
+
+use super::{CachedObject, Caches, KindCache, Page, Selected, Watch};
+use crate::storage::scope::Scope;
+use crate::storage::store::{Revision, StoreError};
+
+/// Keys of one range.
+pub(super) const RANGE_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
+
+impl Caches {
+    /// The newest state of one object.
+    pub async fn get_stored(
+        &self,
+        cache: &KindCache,
+        key: &str,
+    ) -> Result<Option<Arc<CachedObject>>, StoreError> {
+        let (entry, _) = self
+            .store
+            .get([&cache.prefix, key].concat().as_bytes())
+            .await?;
+        Ok(entry.and_then(|entry| cache.object(&entry)))
+    }
+
+    /// The state at a revision. Beyond the last range that was read, `remaining` counts the objects that exist now.
+    pub async fn select_stored(
+        &self,
+        cache: &KindCache,
+        scope: &Scope,
+        page: &Page,
+        revision: Revision,
+    ) -> Result<Selected, StoreError> {
+        let mut objects = Vec::new();
+        let mut unread = 0;
+        let mut rest = Some(scope.keys().starting_at(&page.from));
+        // One more than the limit shows that there are more.
+        while let Some(keys) = rest.take_if(|_| objects.len() <= page.at_most() && unread == 0) {
+            let mut range = keys.in_store(&cache.prefix);
+            if let Some(end) = cache.nth_key(&keys, RANGE_KEYS) {
+                range.end = [&*cache.prefix, &end].concat().into();
+                rest = Some(keys.starting_at(keys.relative(&end)));
+            }
+            let limit = if scope.is_unfiltered() { page.limit } else { 0 };
+            let read = self.store.range(range, limit, revision).await?;
+            unread = usize::try_from(read.count)
+                .unwrap_or(0)
+                .saturating_sub(read.entries.len());
+            let found = read.entries.iter().filter_map(|entry| cache.object(entry));
+            objects.extend(found.filter(|object| scope.selects(object)));
+        }
+        let behind = unread + objects.len().saturating_sub(page.at_most());
+        objects.truncate(page.at_most());
+        let remaining = || behind + rest.map_or(0, |keys| cache.count(&keys));
+        Ok(Selected {
+            objects,
+            revision,
+            more: behind > 0,
+            remaining: scope.is_unfiltered().then(remaining),
+        })
+    }
+
+    /// As [`KindCache::watch_from_now`], also for a cache that does not hold its objects.
+    pub async fn watch_from_now(
+        &self,
+        cache: &KindCache,
+        scope: Arc<Scope>,
+        initial: bool,
+    ) -> Result<Watch, StoreError> {
+        let mut watch = cache.watch_from_now(scope.clone(), initial);
+        if let Some(revision) = watch.complete.filter(|_| !cache.holds_objects()) {
+            let existing = self
+                .select_stored(cache, &scope, &Page::default(), revision)
+                .await?;
+            watch.existing = existing.objects.into_iter();
+        }
+        Ok(watch)
+    }
+}
+
+#[cfg(test)]
+mod tests;
