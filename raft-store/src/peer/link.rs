@@ -27,6 +27,8 @@ pub enum PeerError {
     NoAddress,
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
+    #[error("the member cannot be reached: connection refused")]
+    NotListening,
     #[error("the member rejected the connection: {0}")]
     Refused(#[from] Rejection),
     /// The call may or may not have arrived.
@@ -43,7 +45,10 @@ pub enum PeerError {
 
 impl From<io::Error> for PeerError {
     fn from(error: io::Error) -> Self {
-        Self::Unreachable(error.to_string())
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Self::NotListening,
+            _ => Self::Unreachable(error.to_string()),
+        }
     }
 }
 
@@ -52,7 +57,11 @@ impl PeerError {
     pub fn is_unsent(&self) -> bool {
         matches!(
             self,
-            Self::NoAddress | Self::Unreachable(_) | Self::Refused(_) | Self::Busy
+            Self::NoAddress
+                | Self::NotListening
+                | Self::Unreachable(_)
+                | Self::Refused(_)
+                | Self::Busy
         )
     }
 }

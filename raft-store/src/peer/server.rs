@@ -28,6 +28,9 @@ pub type Reply = Result<Bytes, Error>;
 pub trait Service: Send + Sync {
     /// Handles a call from member `from` (0: a non-member).
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply;
+
+    /// A connection from member `from` has ended.
+    fn closed(&self, from: u64);
 }
 
 /// Serves one listener until it fails.
@@ -85,7 +88,9 @@ async fn converse(
         tracing::warn!(from = format_args!("{:x}", hello.from), %rejection, "rejected a peer connection");
         return stream.shutdown().await;
     }
-    serve_calls(stream, &hello, service, peers.metrics_of(&hello)).await
+    let served = serve_calls(stream, &hello, service, peers.metrics_of(&hello)).await;
+    service.closed(hello.from);
+    served
 }
 
 async fn serve_calls(

@@ -47,8 +47,13 @@ impl Candidacy {
             }
             *begun = Some(Instant::now());
         }
-        self.votes.promise(request.vote);
+        self.promise(request.vote);
         true
+    }
+
+    /// Begins to write a vote that will be asked for.
+    pub fn promise(&self, vote: Vote) {
+        self.votes.promise(vote);
     }
 
     /// This member has given its vote, or is the candidate.

@@ -21,6 +21,11 @@ pub enum Change {
         peer_urls: Vec<String>,
         is_learner: bool,
     },
+    /// A leader of version 0.2 refuses it as malformed.
+    AddWitness {
+        id: u64,
+        peer_urls: Vec<String>,
+    },
     Remove {
         id: u64,
     },
@@ -70,6 +75,18 @@ pub fn list(membership: &Membership) -> Vec<Member> {
     membership.nodes().map(member).collect()
 }
 
+pub fn is_witness(membership: &Membership, id: u64) -> bool {
+    membership.get_node(&id).is_some_and(|info| info.is_witness)
+}
+
+fn unstarted(peer_urls: &[String], becomes_voter: bool) -> MemberInfo {
+    MemberInfo {
+        peer_urls: peer_urls.to_vec(),
+        becomes_voter,
+        ..Default::default()
+    }
+}
+
 impl Change {
     /// What Raft must change, or why the change is refused; nothing if all is as asked for.
     pub fn plan(&self, membership: &Membership, facts: &Facts) -> Result<Option<Step>, Error> {
@@ -79,7 +96,14 @@ impl Change {
                 id,
                 peer_urls,
                 is_learner,
-            } => view.add(*id, peer_urls, *is_learner),
+            } => view.add(*id, unstarted(peer_urls, !is_learner)),
+            Change::AddWitness { id, peer_urls } => view.add(
+                *id,
+                MemberInfo {
+                    is_witness: true,
+                    ..unstarted(peer_urls, true)
+                },
+            ),
             Change::Remove { id } => view.remove(*id).map(Some),
             Change::Update { id, peer_urls } => view.update(*id, peer_urls),
             Change::Promote { id } => view.promote(*id).map(Some),
@@ -99,7 +123,10 @@ impl Change {
         match self {
             Change::Remove { id } => find(id).is_none(),
             Change::Promote { id } => find(id).is_some_and(|member| !member.is_learner),
-            Change::Add { .. } | Change::Update { .. } | Change::Publish { .. } => false,
+            Change::Add { .. }
+            | Change::AddWitness { .. }
+            | Change::Update { .. }
+            | Change::Publish { .. } => false,
         }
     }
 }
@@ -180,15 +207,19 @@ impl View<'_> {
         Ok(())
     }
 
-    fn add(&self, id: u64, peer_urls: &[String], is_learner: bool) -> Result<Option<Step>, Error> {
+    fn add(&self, id: u64, new: MemberInfo) -> Result<Option<Step>, Error> {
         match self.membership.get_node(&id) {
             // Asked for twice, since the first response was lost.
-            Some(info) if info.peer_urls == peer_urls => return Ok(None),
+            Some(info) if info.peer_urls == new.peer_urls => return Ok(None),
             Some(_) => return Err(Error::MemberExists),
             None => {}
         }
-        self.check_urls_unused(id, peer_urls)?;
-        if is_learner {
+        self.check_urls_unused(id, &new.peer_urls)?;
+        // With only one, every majority has a member that can serve.
+        if new.is_witness && self.voting().any(|(_, info)| info.is_witness) {
+            return Err(Error::MemberExists);
+        }
+        if !new.becomes_voter {
             let learners = self.membership.nodes().count() - self.voting().count();
             if learners >= limits::MAX_LEARNERS {
                 return Err(Error::TooManyLearners);
@@ -201,12 +232,7 @@ impl View<'_> {
                 return Err(Error::NotEnoughStarted);
             }
         }
-        let info = MemberInfo {
-            peer_urls: peer_urls.to_vec(),
-            becomes_voter: !is_learner,
-            ..Default::default()
-        };
-        Ok(Some(ChangeMembers::AddNodes(BTreeMap::from([(id, info)]))))
+        Ok(Some(ChangeMembers::AddNodes(BTreeMap::from([(id, new)]))))
     }
 
     fn remove(&self, id: u64) -> Result<Step, Error> {
@@ -216,7 +242,8 @@ impl View<'_> {
         }
         let left = || self.voting().filter(|(other, _)| *other != id);
         let started = left().filter(|(_, info)| info.is_started()).count();
-        if started < left().count() / 2 + 1 {
+        let can_lead = left().any(|(id, info)| self.is_voter(id) && !info.is_witness);
+        if started < left().count() / 2 + 1 || !can_lead {
             return Err(Error::NotEnoughStarted);
         }
         // Those that are left must be able to go on; to remove one that is down is always right.
@@ -409,6 +436,41 @@ mod tests {
             peer_urls: Some(vec!["http://10.0.0.3:2380".to_owned()]),
         };
         check(taken, &three, &all, "Peer URLs already exists");
+    }
+
+    #[test]
+    fn a_witness_is_the_only_one_and_never_alone() {
+        let two = membership(2, 0);
+        let nodes = two.nodes().map(|(id, info)| {
+            (
+                *id,
+                MemberInfo {
+                    is_witness: *id == 2,
+                    ..info.clone()
+                },
+            )
+        });
+        let with_witness =
+            Membership::new(vec![[1, 2].into()], BTreeMap::from_iter(nodes)).unwrap();
+        let add = || Change::AddWitness {
+            id: 9,
+            peer_urls: vec!["http://10.0.0.9:2380".to_owned()],
+        };
+        let all = facts(&[2], 1000);
+        check(add(), &two, &all, "AddNodes");
+        check(add(), &with_witness, &all, "already exist");
+        check(
+            Change::Remove { id: 1 },
+            &with_witness,
+            &all,
+            "not enough started",
+        );
+        check(
+            Change::Remove { id: 2 },
+            &with_witness,
+            &all,
+            "RemoveVoters",
+        );
     }
 
     #[test]

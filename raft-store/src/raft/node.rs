@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::candidacy::Candidacy;
 use super::clock::keep_time;
+use super::failover::Failover;
 use super::maintenance::{checkpoint, publish, take_care};
 use super::network::Network;
 use super::observe::{ApplyWatches, watch_leadership, watch_members};
@@ -25,6 +26,7 @@ use super::service::{Accepted, PeerService};
 use super::state_machine::StateMachine;
 use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
+use super::witness::yield_leadership;
 use crate::config::{Config, OpenError};
 use crate::disk::Disk;
 use crate::log::LogStorage;
@@ -197,22 +199,16 @@ async fn start(
     parts: Parts,
     published: watch::Sender<bool>,
 ) -> Result<(Running, JoinSet<()>), OpenError> {
-    let (config, peers) = (&parts.config, Arc::new(peers(&parts)));
+    let (config, network) = (&parts.config, network(&parts));
+    let Network { peers, candidacy } = network.clone();
     let listeners = listen(config, &*parts.network).await?;
-    let candidacy = Arc::new(Candidacy::new(parts.log.votes()));
-    let network = Network {
-        peers: peers.clone(),
-        candidacy: candidacy.clone(),
-    };
     let (log, state) = (parts.log, parts.state_machine);
-    let raft = start_raft(config, parts.me.member, network, log, state).await?;
-    if let Some(founders) = &parts.founders {
-        peers.set_members(&founders.clone().into(), []);
-    }
-    take_lead(&raft, parts.me.member, parts.founders, &parts.sole_voter).await?;
+    let raft = start_raft(config, parts.me.member, network.clone(), log, state).await?;
+    take_lead(&raft, &peers, parts.founders, &parts.sole_voter).await?;
     parts.followed.set_members(&raft, &peers).await?;
     let reconfigure = Arc::new(Reconfigure::new(parts.me.member, config.election_timeout));
     let (heard, hearing) = watch::channel(tokio::time::Instant::now());
+    let failover = Arc::new(Failover::new(&raft, &network, hearing.clone(), config));
     let service: Arc<dyn Service> = Arc::new(PeerService {
         raft: raft.clone(),
         peers: peers.clone(),
@@ -220,7 +216,8 @@ async fn start(
         leases: parts.leases.clone(),
         reconfigure: reconfigure.clone(),
         accepted: Accepted::default(),
-        candidacy,
+        candidacy: candidacy.clone(),
+        failover: failover.clone(),
         incoming: Incoming::new(parts.snapshots, parts.me.cluster),
         disk: parts.disk,
         heard,
@@ -256,6 +253,8 @@ async fn start(
             () = watch_members(&raft, &peers, followed.removed.clone()) => {}
             () = publish(&raft, &peers, &reconfigure, &config, leadership.clone(), published) => {}
             () = take_care(&raft, &reconfigure, config.heartbeat) => {}
+            () = failover.run() => {}
+            _ = yield_leadership(&raft, &reconfigure, &candidacy, leadership.clone(), config.election_timeout / 2) => {}
             () = keep_time(&raft, hearing.clone(), config.heartbeat) => {}
             () = watch_leadership(&raft, &mut followed.term, hearing, &sender, &leads, config.quorum_silence()) => {}
         }
@@ -268,14 +267,18 @@ async fn start(
     Ok((running, work))
 }
 
-fn peers(parts: &Parts) -> Peers {
-    Peers::new(
+fn network(parts: &Parts) -> Network {
+    let peers = Peers::new(
         parts.me,
         parts.network.clone(),
         Handle::current(),
         parts.config.election_timeout,
         parts.metrics.clone(),
-    )
+    );
+    Network {
+        peers: Arc::new(peers),
+        candidacy: Arc::new(Candidacy::new(parts.log.votes())),
+    }
 }
 
 fn serve_all(
@@ -349,10 +352,14 @@ async fn start_raft(
 /// An initial member bootstraps its cluster; the only voter of an old one need not wait for an election timeout.
 async fn take_lead(
     raft: &Raft,
-    member: u64,
+    peers: &Peers,
     founders: Option<BTreeMap<u64, MemberInfo>>,
     sole_voter: &AtomicBool,
 ) -> Result<(), OpenError> {
+    let member = peers.me.member;
+    if let Some(founders) = &founders {
+        peers.set_members(&founders.clone().into(), []);
+    }
     let failed = |error: String| OpenError::Raft(error);
     let initialized = raft
         .is_initialized()

@@ -188,6 +188,21 @@ pub async fn watch_leadership(
     }
 }
 
+/// The outcome of a call to the leader of `term`, unless a later term begins first: the connection to a machine that has vanished
+/// stays open for longer than an election takes.
+pub async fn within_term<T>(
+    leadership: &watch::Receiver<Leadership>,
+    term: u64,
+    call: impl Future<Output = T>,
+) -> Option<T> {
+    let mut leadership = leadership.clone();
+    tokio::select! {
+        biased;
+        outcome = call => Some(outcome),
+        _ = leadership.wait_for(|now| now.term > term) => None,
+    }
+}
+
 async fn until(at: Option<Instant>) {
     if let Some(at) = at {
         tokio::time::sleep_until(at).await;

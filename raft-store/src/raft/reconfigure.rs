@@ -10,7 +10,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
-use super::membership::{Change, Facts, Step, list};
+use super::membership::{Change, Facts, Step, is_witness, list};
 use super::state_machine::StateMachine;
 use super::types::{Membership, TypeConfig};
 use crate::peer::{Kind, PeerError, Peers};
@@ -151,9 +151,10 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     Ok(())
 }
 
-/// The most up-to-date voter among those heard from recently.
+/// The most up-to-date voter among those heard from recently; never a witness.
 pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
-    let able = |id: &u64| *id != facts.leader && facts.active.contains(id);
+    let able =
+        |id: &u64| *id != facts.leader && facts.active.contains(id) && !is_witness(membership, *id);
     membership
         .voter_ids()
         .filter(able)

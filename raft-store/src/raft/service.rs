@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::candidacy::Candidacy;
+use super::failover::Failover;
 use super::membership::Change;
 use super::reconfigure::Reconfigure;
 use super::state_machine::{Applied, StateMachine};
@@ -59,6 +60,7 @@ pub struct PeerService {
     pub reconfigure: Arc<Reconfigure>,
     pub accepted: Accepted,
     pub candidacy: Arc<Candidacy>,
+    pub failover: Arc<Failover>,
     pub incoming: Incoming,
     pub disk: Arc<Disk>,
     /// Updated when a leader is heard from.
@@ -127,6 +129,10 @@ impl Service for PeerService {
             _ => Err(Error::Storage(format!("{kind:?} is not a call"))),
         }
     }
+
+    fn closed(&self, from: u64) {
+        self.failover.connection_closed(from);
+    }
 }
 
 /// Refuses a call after a pause, since the caller repeats it at once.
@@ -161,6 +167,9 @@ impl PeerService {
     }
 
     async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
+        if let Some(response) = self.failover.pre_vote(&request).await {
+            return Ok(response);
+        }
         let mut response = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
         response.vote_granted = response.vote_granted && self.candidacy.support(&request);
         Ok(response)

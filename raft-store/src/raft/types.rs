@@ -47,6 +47,9 @@ pub struct MemberInfo {
     /// recreated has another.
     #[serde(default)]
     pub incarnation: u64,
+    /// It votes, but gives leadership away. Version 0.2 reads it as an ordinary voter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
 }
 
 impl MemberInfo {

@@ -14,7 +14,9 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::linger::LingerTimer;
 use super::proposals::Proposals;
 use crate::peer::Peers;
-use crate::raft::{Proposal, StateMachine, TypeConfig, Verdict, submit_here, submit_there};
+use crate::raft::{
+    Proposal, StateMachine, TypeConfig, Verdict, submit_here, submit_there, within_term,
+};
 use crate::{Leadership, limits, threads};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -145,15 +147,21 @@ impl Driver {
     fn submit(&self, submission: Submission) -> Submitted {
         let (raft, peers) = (self.raft.clone(), self.peers.clone());
         let (timeout, retry) = (self.request_timeout, self.retry);
+        let leadership = self.leadership.clone();
         Box::pin(async move {
-            if submission.repeated {
-                tokio::time::sleep(retry).await;
-            }
             let Target { leader, term } = submission.target;
             let verdict = if leader == peers.me.member {
                 submit_here(&raft, term, submission.proposal.clone()).await
             } else {
-                submit_there(&peers, leader, term, &submission.proposal, timeout).await
+                let call = async {
+                    if submission.repeated {
+                        tokio::time::sleep(retry).await;
+                    }
+                    submit_there(&peers, leader, term, &submission.proposal, timeout).await
+                };
+                within_term(&leadership, term, call)
+                    .await
+                    .unwrap_or(Verdict::Unknown)
             };
             (submission, verdict)
         })

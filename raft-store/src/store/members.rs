@@ -4,7 +4,7 @@ use futures::FutureExt;
 use rand::Rng;
 
 use crate::peer::Kind;
-use crate::raft::{Change, best_successor, check_urls, list_members, members_reported};
+use crate::raft::{Change, best_successor, check_urls, is_witness, list_members, members_reported};
 use crate::*;
 
 impl Store {
@@ -33,15 +33,37 @@ impl Store {
         peer_urls: Vec<String>,
         is_learner: bool,
     ) -> Result<(Member, Vec<Member>), Error> {
-        let change = Change::Add {
-            id: rand::rng().random_range(1..u64::MAX),
-            peer_urls: check_urls(&peer_urls)?,
+        let peer_urls = check_urls(&peer_urls)?;
+        self.add(|id| Change::Add {
+            id,
+            peer_urls,
             is_learner,
-        };
-        let Change::Add { id, .. } = change else {
-            unreachable!("it was just made");
-        };
-        let members = self.change_members(change).await?;
+        })
+        .await
+    }
+
+    /// As [`Self::member_add`], for a witness: a voter that leads only until another has caught up with it. A cluster has at most one.
+    pub async fn member_add_witness(
+        &self,
+        peer_urls: Vec<String>,
+    ) -> Result<(Member, Vec<Member>), Error> {
+        let peer_urls = check_urls(&peer_urls)?;
+        self.add(|id| Change::AddWitness { id, peer_urls }).await
+    }
+
+    /// Whether a member was added as a witness.
+    pub fn is_witness(&self, id: u64) -> bool {
+        let metrics = self.inner.node.raft.server_metrics();
+        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
+        is_witness(metrics.membership_config.membership(), id)
+    }
+
+    async fn add(
+        &self,
+        change: impl FnOnce(u64) -> Change,
+    ) -> Result<(Member, Vec<Member>), Error> {
+        let id = rand::rng().random_range(1..u64::MAX);
+        let members = self.change_members(change(id)).await?;
         let added = members.iter().find(|member| member.id == id).cloned();
         Ok((added.ok_or(Error::MemberNotFound)?, members))
     }
@@ -70,7 +92,10 @@ impl Store {
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Error> {
         self.check_leads()?;
         let raft = &self.inner.node.raft;
-        if target_id == 0 || !raft.voter_ids().any(|voter| voter == target_id) {
+        if target_id == 0
+            || self.is_witness(target_id)
+            || !raft.voter_ids().any(|voter| voter == target_id)
+        {
             return Err(Error::BadLeaderTransferee);
         }
         let mut leadership = self.inner.leadership.clone();

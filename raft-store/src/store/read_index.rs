@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::peer::{Kind, Peers};
 use crate::planted::{Bug, planted};
-use crate::raft::{StateMachine, TypeConfig};
+use crate::raft::{StateMachine, TypeConfig, within_term};
 use crate::{Error, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -174,7 +174,7 @@ impl Rounds {
             let now = *self.leadership.borrow_and_update();
             let index = match now.leader {
                 Some(leader) if leader == self.peers.me.member => self.index_here(now.leader).await,
-                Some(leader) => self.index_there(leader).await,
+                Some(leader) => self.index_there(leader, now.term).await,
                 None => Err(Error::NoLeader),
             };
             match index {
@@ -202,12 +202,11 @@ impl Rounds {
         }
     }
 
-    async fn index_there(&self, leader: u64) -> Result<u64, Error> {
+    async fn index_there(&self, leader: u64, term: u64) -> Result<u64, Error> {
         let link = self.peers.link(leader);
-        let response = link
-            .call(Kind::ReadIndex, Bytes::new(), self.request_timeout)
-            .await;
-        let response = response.map_err(|_| Error::NoLeader)?;
+        let call = link.call(Kind::ReadIndex, Bytes::new(), self.request_timeout);
+        let response = within_term(&self.leadership, term, call).await;
+        let response = response.and_then(Result::ok).ok_or(Error::NoLeader)?;
         serde_json::from_slice(&response).map_err(|_| Error::NoLeader)
     }
 

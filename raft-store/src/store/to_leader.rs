@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::peer::{Kind, PeerError, Peers};
+use crate::raft::within_term;
 use crate::{Error, Leadership};
 
 /// The way to whoever leads.
@@ -51,8 +52,9 @@ impl ToLeader {
                     Some(leader) if leader == self.peers.me.member => here().await,
                     Some(leader) => {
                         let link = self.peers.link(leader);
-                        let response = link.call(kind, body.clone(), self.timeout).await;
-                        match response {
+                        let call = link.call(kind, body.clone(), self.timeout);
+                        let response = within_term(&self.leadership, now.term, call).await;
+                        match response.ok_or(Error::LeaderChanged)? {
                             Ok(response) => decode(response).ok_or(Error::NoLeader),
                             Err(PeerError::Failed(error)) => Err(error),
                             Err(_) => Err(Error::NoLeader),

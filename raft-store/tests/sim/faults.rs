@@ -39,7 +39,8 @@ impl World {
     fn fault(&mut self) -> bool {
         let at = self.random.random_range(0..self.hosts.len());
         match self.random.random_range(0..100) {
-            0..22 => self.lose_power(at),
+            0..14 => self.lose_power(at),
+            14..22 => self.kill(self.leader().unwrap_or(at)),
             22..30 => self.stop(at),
             30..40 => self.pause(at),
             40..47 => self.slow_disk(at),
@@ -64,6 +65,14 @@ impl World {
             self.trace(&format!("{} loses its power", name(at)));
             self.hosts[at].starts_at = self.back_in(8_000);
             self.hosts[at].lose_power(&self.net);
+        }
+    }
+
+    fn kill(&mut self, at: usize) {
+        if self.hosts[at].is_up() {
+            self.trace(&format!("{} is killed", name(at)));
+            self.hosts[at].starts_at = self.back_in(8_000);
+            self.hosts[at].kill(&self.net);
         }
     }
 
@@ -185,8 +194,12 @@ impl World {
             name(number)
         ));
         let urls = vec![url(number, 0)];
+        let witness = !learner && self.random.random();
         let pending = self.call(at, move |store| async move {
-            store.member_add(urls, learner).await
+            match witness {
+                true => store.member_add_witness(urls).await,
+                false => store.member_add(urls, learner).await,
+            }
         });
         let response = self.await_response(&pending, 10_000);
         match response {

@@ -132,13 +132,22 @@ impl Host {
 
     /// The power fails: what was not synced is lost, in part or whole, and nobody is notified.
     pub fn lose_power(&mut self, net: &Net) {
+        self.crash(net, true);
+    }
+
+    /// kill -9: the kernel closes its connections. It loses as much as without power, which is more than it would.
+    pub fn kill(&mut self, net: &Net) {
+        self.crash(net, false);
+    }
+
+    fn crash(&mut self, net: &Net, silent: bool) {
         let Some(runtime) = self.runtime.take() else {
             return;
         };
         let data = &self.config.data_dir;
         // The state's database writes what it holds when it is closed: what it has written by now is kept aside.
         let kept = SavedDatabases::of(data);
-        net.lock().silent = true;
+        net.lock().silent = silent;
         fault::lose_power(true);
         libc_seam::set_clock(self.now);
         self.slot = Slot::default();

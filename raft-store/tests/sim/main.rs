@@ -2,13 +2,15 @@
 //!
 //! Each seed runs in a process of its own, so that it finds the same world each time. See docs/adr/0013 for what
 //! replays exactly. `SIM_SEEDS=FROM..TO` runs others than the usual ones, `SIM_SECONDS` longer, `SIM_SEED=N` one
-//! seed here, saying what happens, with the members' own logs if `SIM_LOG=info`.
+//! seed here, saying what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names one of `scenarios`
+//! to run in place of random faults.
 
 mod faults;
 mod history;
 mod host;
 mod libc_seam;
 mod network;
+mod scenarios;
 mod workload;
 mod world;
 
@@ -46,8 +48,14 @@ fn simulate(seed: u64) -> bool {
         log.init();
     }
     let verbose = variable("SIM_QUIET").is_none();
-    let mut world = World::new(seed, dir.path().to_owned(), verbose);
-    world.run(seconds() * 1_000);
+    let wanted = variable("SIM_SCENARIO").unwrap_or_default();
+    let scenario = scenarios::ALL.iter().find(|(name, ..)| *name == wanted);
+    let sizes = scenario.map_or(&[3, 3, 5][..], |(_, sizes, _)| sizes);
+    let mut world = World::new(seed, dir.path().to_owned(), verbose, sizes);
+    match scenario {
+        Some((.., play)) => play(&mut world),
+        None => world.run(seconds() * 1_000),
+    }
     world.settle();
     let mut history = world.history.lock();
     history.check();
@@ -67,12 +75,13 @@ fn simulate(seed: u64) -> bool {
 }
 
 /// Runs a seed in a process of its own; what it printed.
-fn child(seed: u64, seconds: u64) -> (bool, String) {
+fn child(seed: u64, seconds: u64, scenario: &str) -> (bool, String) {
     let mut command = Command::new(std::env::current_exe().expect("this test is a program"));
     command.args(["--exact", "--nocapture", TEST]);
     command
         .env("SIM_SEED", seed.to_string())
         .env("SIM_SECONDS", seconds.to_string())
+        .env("SIM_SCENARIO", scenario)
         .env("SIM_QUIET", "1");
     let output = command.output().expect("the child runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -102,7 +111,7 @@ fn seeds() {
     });
     let mut failed = Vec::new();
     for seed in range {
-        let (good, said) = child(seed, seconds());
+        let (good, said) = child(seed, seconds(), "");
         print!("{said}");
         if !good {
             failed.push(seed);
@@ -119,7 +128,15 @@ fn a_seed_replays() {
     if variable("SIM_SEED").is_some() {
         return;
     }
-    let (one, other) = (child(77, 6), child(77, 6));
+    let (one, other) = (child(77, 6, ""), child(77, 6, ""));
     assert!(one.0, "{}", one.1);
     assert_eq!(one.1, other.1);
+}
+
+#[test]
+fn scenarios_hold() {
+    for (name, ..) in scenarios::ALL {
+        let (good, said) = child(1, 0, name);
+        assert!(good, "SIM_SCENARIO={name} SIM_SEED=1: {said}");
+    }
 }

@@ -64,6 +64,8 @@ pub struct State {
     pub quality: Quality,
     /// Directions in which nothing gets through.
     pub blocked: BTreeSet<(usize, usize)>,
+    /// Directions in which a firewall refuses new connections.
+    pub refused: BTreeSet<(usize, usize)>,
     listening: BTreeMap<String, Listening>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
@@ -130,6 +132,7 @@ impl Net {
             random: StdRng::seed_from_u64(seed),
             quality: Quality::GOOD,
             blocked: BTreeSet::new(),
+            refused: BTreeSet::new(),
             listening: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next_pipe: 0,
@@ -230,6 +233,9 @@ impl PeerNetwork for HostNet {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             };
             let (there, accept) = (listening.host, listening.accept.clone());
+            if state.refused.contains(&(self.host, there)) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
             let blocked = state.blocked.contains(&(self.host, there))
                 || state.blocked.contains(&(there, self.host));
             if blocked {

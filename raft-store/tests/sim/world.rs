@@ -34,7 +34,7 @@ pub struct World {
 pub type Pending<T> = Arc<Mutex<Option<T>>>;
 
 impl World {
-    pub fn new(seed: u64, dir: PathBuf, verbose: bool) -> Self {
+    pub fn new(seed: u64, dir: PathBuf, verbose: bool, sizes: &[usize]) -> Self {
         libc_seam::set_seed(seed);
         libc_seam::set_clock(0);
         raft_store::fault::simulate();
@@ -48,9 +48,7 @@ impl World {
             next_client: 0,
             random,
         };
-        let size = *[3, 3, 5]
-            .choose(&mut world.random)
-            .expect("it is not empty");
+        let size = *sizes.choose(&mut world.random).expect("it is not empty");
         let list: Vec<(String, String)> = (0..size)
             .map(|number| (name(number), url(number, 0)))
             .collect();
@@ -164,6 +162,16 @@ impl World {
     pub fn serving(&self) -> Vec<usize> {
         let serves = |at: &usize| self.hosts[*at].is_up() && self.hosts[*at].store().is_some();
         (0..self.hosts.len()).filter(serves).collect()
+    }
+
+    /// The host that leads in the newest term.
+    pub fn leader(&self) -> Option<usize> {
+        let known = self
+            .serving()
+            .into_iter()
+            .filter_map(|at| Some((at, self.hosts[at].store()?.leader())));
+        let newest = known.max_by_key(|(_, now)| (now.term, now.is_leader));
+        newest.filter(|(_, now)| now.is_leader).map(|(at, _)| at)
     }
 
     /// Watches whose member went away go on at another.

@@ -1,0 +1,263 @@
+//! An election without the election timeout, when the leader's process has ended (ADR 0086).
+//!
+//! A follower has lost its leader if the leader's connection closed, its port refuses a new one, and nothing was heard of it
+//! since. That starts a pre-vote, which only voters grant that have lost the same leader. Raft's own state, its lease and its
+//! timer are untouched until a majority has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::candidacy::Candidacy;
+use super::membership::is_witness;
+use super::network::Network;
+use super::state_machine::StateMachine;
+use super::types::{LogId, Membership, TypeConfig, Vote};
+use crate::config::Config;
+use crate::peer::{Kind, PeerError, Peers};
+
+type Raft = openraft::Raft<TypeConfig, StateMachine>;
+type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
+
+/// How often a probe or pre-vote is repeated within a heartbeat's interval: followers notice at slightly different times.
+const ATTEMPTS_PER_HEARTBEAT: u32 = 10;
+
+/// A leader, and when it was last heard of.
+type Contact = (Vote, Instant);
+
+pub struct Failover {
+    raft: Raft,
+    peers: Arc<Peers>,
+    candidacy: Arc<Candidacy>,
+    heard: watch::Receiver<Instant>,
+    heartbeat: Duration,
+    /// After this the leader's lease is over, and the election is left to the timer.
+    limit: Duration,
+    closed: Notify,
+    /// Any later contact, with that leader or another, voids it.
+    lost: Mutex<Option<Contact>>,
+}
+
+impl Failover {
+    pub fn new(
+        raft: &Raft,
+        network: &Network,
+        heard: watch::Receiver<Instant>,
+        config: &Config,
+    ) -> Self {
+        Self {
+            raft: raft.clone(),
+            peers: network.peers.clone(),
+            candidacy: network.candidacy.clone(),
+            heard,
+            heartbeat: config.heartbeat,
+            limit: config.election_timeout / 2,
+            closed: Notify::new(),
+            lost: Mutex::default(),
+        }
+    }
+
+    /// A connection from this member has ended.
+    pub fn connection_closed(&self, member: u64) {
+        if self.leader() == Some(member) {
+            self.closed.notify_one();
+        }
+    }
+
+    /// Decides the pre-vote of a voter that has lost the same leader. None leaves the request to Raft.
+    pub async fn pre_vote(&self, request: &VoteRequest) -> Option<VoteResponse> {
+        let vote = self.lost_leader()?;
+        let candidate = request.vote.leader_id;
+        if !request.leadership_transfer || candidate.term != vote.leader_id.term + 1 {
+            return None;
+        }
+        let (members, last) = self.log().await?;
+        let theirs = rank(&members, candidate.voted_for, request.last_log_id);
+        let granted = theirs > rank(&members, self.peers.me.member, last);
+        if granted {
+            // Rivals yield by rank here; this holds back those whose timers run out.
+            self.candidacy.support(request);
+        }
+        Some(VoteResponse::new(vote, last, granted))
+    }
+
+    pub async fn run(&self) {
+        loop {
+            self.closed.notified().await;
+            let _ = timeout(self.limit, self.replace_leader()).await;
+        }
+    }
+
+    fn leader(&self) -> Option<u64> {
+        let leader = self.raft.server_metrics().borrow_watched().current_leader;
+        leader.filter(|leader| *leader != self.peers.me.member)
+    }
+
+    fn contact(&self) -> Contact {
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+        (vote, *self.heard.borrow())
+    }
+
+    fn lost_leader(&self) -> Option<Vote> {
+        let lost = *self.lost.lock();
+        lost.filter(|lost| *lost == self.contact())
+            .map(|(vote, _)| vote)
+    }
+
+    /// The members and the last entry; none once Raft has stopped.
+    async fn log(&self) -> Option<(Membership, Option<LogId>)> {
+        let log = self.raft.with_raft_state(|state| {
+            let members = state.membership_state.effective().membership().clone();
+            (members, state.log_ids.last().copied())
+        });
+        log.await.ok()
+    }
+
+    /// None where this member does not stand for election.
+    async fn replace_leader(&self) -> Option<()> {
+        let (leader, contact) = (self.leader()?, self.contact());
+        if !self.has_ended(leader, contact).await {
+            return None;
+        }
+        *self.lost.lock() = Some(contact);
+        tracing::info!(
+            leader = format_args!("{leader:x}"),
+            "the Raft leader no longer listens: starting a pre-vote"
+        );
+        loop {
+            match self.ask_voters(self.lost_leader()?).await? {
+                Tally::Won => break,
+                Tally::Lost => return None,
+                Tally::Pending => sleep(self.heartbeat / ATTEMPTS_PER_HEARTBEAT).await,
+            }
+        }
+        // Voters disregard the old leader's lease in such an election, and Raft starts none if the term has changed.
+        let transfer = TransferLeaderRequest::new(self.lost_leader()?, self.peers.me.member, None);
+        self.raft.handle_transfer_leader(transfer).await.ok()?.ok()
+    }
+
+    /// Only a refused connection counts: the kernel accepts one for a process that is slow or stopped.
+    async fn has_ended(&self, leader: u64, contact: Contact) -> bool {
+        let link = self.peers.link(leader);
+        while self.contact() == contact {
+            match link.call(Kind::Ping, Bytes::new(), self.limit).await {
+                Ok(_) => return false,
+                Err(PeerError::NotListening) => return true,
+                // The sockets of a process close one by one.
+                Err(_) => sleep(self.heartbeat / ATTEMPTS_PER_HEARTBEAT).await,
+            }
+        }
+        false
+    }
+
+    async fn ask_voters(&self, lost: Vote) -> Option<Tally> {
+        let (me, (members, last_log_id)) = (self.peers.me.member, self.log().await?);
+        members.voter_ids().find(|id| *id == me)?;
+        let request = VoteRequest {
+            vote: Vote::new(lost.leader_id.term + 1, me),
+            last_log_id,
+            // Raft ignores this in a pre-vote, and so does version 0.2.
+            leadership_transfer: true,
+        };
+        let body = Bytes::from(serde_json::to_vec(&request).expect("a request is JSON"));
+        let mut asked = Vec::new();
+        for id in members
+            .voter_ids()
+            .filter(|id| *id != me && *id != lost.leader_id.voted_for)
+        {
+            let (link, body) = (self.peers.link(id), body.clone());
+            asked.push(async move {
+                let response = link.call(Kind::PreVote, body, self.heartbeat).await.ok()?;
+                Some((id, serde_json::from_slice(&response).ok()?))
+            });
+        }
+        let responses = join_all(asked).await.into_iter().flatten().collect();
+        Some(tally(&members, me, last_log_id, &responses))
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Tally {
+    Won,
+    /// Another voter is the better candidate.
+    Lost,
+    Pending,
+}
+
+/// All followers notice at once, so an order decides who stands, in place of a random timeout.
+fn rank(members: &Membership, id: u64, last: Option<LogId>) -> (Option<LogId>, bool, u64) {
+    (last, !is_witness(members, id), id)
+}
+
+fn tally(
+    members: &Membership,
+    me: u64,
+    last: Option<LogId>,
+    responses: &BTreeMap<u64, VoteResponse>,
+) -> Tally {
+    let mut others = responses
+        .iter()
+        .map(|(id, other)| rank(members, *id, other.last_log_id));
+    if others.any(|other| other > rank(members, me, last)) {
+        return Tally::Lost;
+    }
+    let grants =
+        |id: &&u64| **id == me || responses.get(*id).is_some_and(|other| other.vote_granted);
+    let agrees = |voters: &BTreeSet<u64>| 2 * voters.iter().filter(grants).count() > voters.len();
+    match members.get_joint_config().iter().all(agrees) {
+        true => Tally::Won,
+        false => Tally::Pending,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{MemberInfo, log_id};
+
+    /// Member 3 asks, with a log of 10 entries. 5 is a witness. A response is voter, length of its log, and grant.
+    fn check(voters: &[&[u64]], responses: &[(u64, u64, bool)], expect: &Tally) {
+        let info = |id| MemberInfo {
+            is_witness: id == 5,
+            ..Default::default()
+        };
+        let nodes = BTreeMap::from_iter((1..=5).map(|id| (id, info(id))));
+        let configs = voters.iter().map(|ids| ids.iter().copied().collect());
+        let members = Membership::new(configs.collect(), nodes).unwrap();
+        let all = responses.iter().map(|&(id, index, granted)| {
+            (
+                id,
+                VoteResponse::new(Vote::new(1, 1), Some(log_id(1, index)), granted),
+            )
+        });
+        let found = tally(&members, 3, Some(log_id(1, 10)), &all.collect());
+        assert_eq!(found, *expect, "{voters:?} {responses:?}");
+    }
+
+    #[test]
+    fn only_the_best_candidate_of_a_majority_stands() {
+        check(&[&[1, 2, 3]], &[(2, 10, true)], &Tally::Won);
+        check(&[&[1, 2, 3]], &[(2, 10, false)], &Tally::Pending);
+        check(&[&[1, 2, 3]], &[], &Tally::Pending);
+        check(&[&[1, 3]], &[], &Tally::Pending);
+        check(&[&[1, 2, 3]], &[(2, 11, false)], &Tally::Lost);
+        check(&[&[1, 3, 4]], &[(4, 10, false)], &Tally::Lost);
+        check(&[&[1, 3, 4]], &[(4, 9, true)], &Tally::Won);
+        check(&[&[1, 3, 5]], &[(5, 10, true)], &Tally::Won);
+        check(&[&[1, 3, 5]], &[(5, 11, false)], &Tally::Lost);
+        check(
+            &[&[1, 2, 3], &[1, 2, 3, 4]],
+            &[(2, 10, true)],
+            &Tally::Pending,
+        );
+    }
+}

@@ -1,0 +1,150 @@
+//! Faults in a fixed order, and what must follow: how soon another member leads, and when none may. All times are virtual.
+
+use raft_store::{Bootstrap, PutRequest};
+
+use super::network::MILLI;
+use super::world::{World, name, url};
+
+/// A name, the sizes that the cluster may have, and what is done to it.
+type Scenario = (&'static str, &'static [usize], fn(&mut World));
+
+pub const ALL: [Scenario; 6] = [
+    ("killed", &[3], killed),
+    ("killed-of-five", &[5], killed),
+    ("vanished", &[3], vanished),
+    ("resets", &[3], resets),
+    ("refused", &[3], refused),
+    ("witness", &[2], witness),
+];
+
+impl World {
+    fn pass(&mut self, millis: u64) {
+        (0..millis).for_each(|_| self.step());
+    }
+
+    /// Starts who is down; the leader once all follow it.
+    fn recover(&mut self) -> usize {
+        self.hosts.iter_mut().for_each(|host| host.starts_at = 0);
+        self.pass(2_000);
+        self.write(0);
+        self.leader().expect("a write was accepted")
+    }
+
+    fn term(&self) -> Option<u64> {
+        let stores = self.hosts.iter().filter_map(|host| host.store());
+        stores.map(|store| store.leader().term).max()
+    }
+
+    /// Milliseconds that a linearizable read and then a write take at this host.
+    fn write(&mut self, at: usize) -> u64 {
+        let (begun, value) = (self.net.now(), self.net.now().to_string());
+        let pending = self.call(at, |store| async move {
+            store.read_index().await?;
+            let put = PutRequest {
+                key: "probe".into(),
+                value: value.into(),
+                ..Default::default()
+            };
+            store.put(put).await
+        });
+        self.await_response(&pending, 20_000)
+            .expect("a response")
+            .expect("a write");
+        (self.net.now() - begun) / MILLI
+    }
+
+    /// The median time without writes over the loss of several leaders.
+    fn median_pause(&mut self, end: fn(&mut World, usize)) -> u64 {
+        let mut pauses = [0; 5].map(|_| {
+            let leader = self.recover();
+            self.hosts[leader].starts_at = u64::MAX;
+            end(self, leader);
+            self.write((leader + 1) % self.hosts.len())
+        });
+        self.trace(&format!("pauses: {pauses:?}"));
+        pauses.sort_unstable();
+        pauses[2]
+    }
+}
+
+fn killed(world: &mut World) {
+    let pause = world.median_pause(|world, at| world.hosts[at].kill(&world.net));
+    assert!(pause <= 200, "{pause} ms");
+}
+
+/// Calls to the old leader get no response, and must not be waited for.
+fn vanished(world: &mut World) {
+    let pause = world.median_pause(|world, at| world.hosts[at].lose_power(&world.net));
+    assert!((550..=1_100).contains(&pause), "{pause} ms");
+}
+
+/// One connection or all break, also on slow disks and while the leader gets no processor.
+fn resets(world: &mut World) {
+    let (leader, term) = (world.recover(), world.term());
+    for round in 0..12 {
+        let slowness = if round < 6 { 1 } else { 10 };
+        world
+            .hosts
+            .iter_mut()
+            .for_each(|host| host.slowness = slowness);
+        if round % 3 == 2 {
+            world.hosts[leader].stands_until = world.net.now() + 250 * MILLI;
+        }
+        let spared = (round % 2 == 0).then_some((leader + 1) % 3);
+        world
+            .net
+            .reset(|from, to| Some(from) != spared && Some(to) != spared);
+        world.pass(800);
+        assert_eq!(world.term(), term, "round {round}");
+    }
+}
+
+/// Each follower in turn has every reason to take the leader for dead. That neither elects it, nor counts later.
+fn refused(world: &mut World) {
+    let (leader, term) = (world.recover(), world.term());
+    for follower in [1, 2, 1].map(|next| (leader + next) % 3) {
+        let between = [(follower, leader), (leader, follower)];
+        world.net.lock().refused.extend(between);
+        world.net.reset(|from, to| between.contains(&(from, to)));
+        world.pass(1_500);
+        world.net.lock().refused.clear();
+        world.pass(500);
+        assert_eq!(world.term(), term);
+    }
+}
+
+/// The only survivor that has the newest writes is the witness.
+fn witness(world: &mut World) {
+    let leader = world.recover();
+    let added = world.call(leader, |store| async move {
+        store.member_add_witness(vec![url(2, 0)]).await
+    });
+    world
+        .await_response(&added, 10_000)
+        .expect("a response")
+        .expect("a witness");
+    let members = (0..3).map(|at| (name(at), url(at, 0))).collect();
+    let witness = world.add_host(Bootstrap::Existing { members });
+    for slowness in [1, 30] {
+        let leader = world.recover();
+        assert_ne!(leader, witness);
+        let behind = 1 - leader;
+        world.net.lock().blocked.insert((leader, behind));
+        world.write(leader);
+        let term = world.term().expect("members run");
+        world
+            .hosts
+            .iter_mut()
+            .for_each(|host| host.slowness = slowness);
+        world.hosts[leader].starts_at = u64::MAX;
+        world.hosts[leader].kill(&world.net);
+        world.net.heal(false);
+        let leads = (0..20_000).any(|_| {
+            world.step();
+            world.leader() == Some(behind)
+        });
+        assert!(leads, "the witness kept leadership");
+        assert!(world.term() >= Some(term + 2), "the witness has led");
+        world.write(behind);
+    }
+}
