@@ -11,6 +11,7 @@ mod member;
 mod network;
 mod restore;
 mod stores;
+mod witness;
 
 pub use agents::script;
 
@@ -57,6 +58,8 @@ pub struct Setting {
     /// What members run from their first rolling restart on.
     pub upgrade_to: Option<PathBuf>,
     pub members: usize,
+    /// The last of them is a witness.
+    pub witness: bool,
     /// Nodes beside them that run real containers; masters need root for that.
     pub agents: usize,
     pub folder: PathBuf,
@@ -89,6 +92,10 @@ pub struct Cluster {
 impl Cluster {
     /// Founds a cluster in a folder of its own; what lay there is removed.
     pub async fn start(setting: &Setting) -> Result<Self> {
+        ensure!(
+            !setting.witness || (setting.level, setting.members) == (Level::Cluster, 3),
+            "--witness needs --level cluster and three members"
+        );
         if setting.folder.exists() {
             std::fs::remove_dir_all(&setting.folder)?;
         }
@@ -210,6 +217,7 @@ impl Cluster {
                 self.start_member(number)?;
             }
             let reply = match self.setting.level {
+                _ if self.is_witness(number) => self.witness_responds(number).await,
                 Level::Store => self.store_responds(number).await,
                 Level::Cluster | Level::Nodes => self.master_responds(number).await,
             };
@@ -240,9 +248,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// A member that runs and is not this one.
+    /// A member that serves clients and is not this one.
     fn another(&mut self, number: usize) -> Result<usize> {
-        for at in 0..self.members.len() {
+        for at in self.serving() {
             if at != number && self.members[at].runs()? {
                 return Ok(at);
             }

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use hyper::Method;
+use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Api, Cluster, Level, Setting, leader, set_delay};
 use crate::run::{beside, in_one_thread};
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 /// One attempt, and the pause before the next.
 const ATTEMPT: Duration = Duration::from_millis(400);
@@ -37,6 +38,12 @@ pub struct FailoverArgs {
     runs: usize,
     #[arg(long, visible_alias = "members", default_value_t = 3)]
     masters: usize,
+    /// One of the three is a witness.
+    #[arg(long)]
+    witness: bool,
+    /// How the leader is lost.
+    #[arg(long, value_enum, default_value_t = Fault::Kill)]
+    fault: Fault,
     /// The server; for the store any that takes etcd's flags [default: `xebec` beside this program].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -51,6 +58,36 @@ pub struct FailoverArgs {
     /// Seconds until a pod is bound that the worst run may take; 0 for any.
     #[arg(long, default_value_t = 3.0)]
     bind_limit: f64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Fault {
+    /// kill -9: its kernel closes the connections.
+    Kill,
+    /// Its machine is gone, and sends no packet any more (root).
+    Vanish,
+}
+
+impl Fault {
+    async fn strike(self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        if self == Self::Vanish {
+            // It is silent from this moment on, however long `ip` takes.
+            cluster.members[member].signal(Signal::SIGSTOP)?;
+            cluster
+                .network
+                .ip(member, "link set eth0 down")
+                .context("--fault vanish needs root")?;
+        }
+        cluster.members[member].kill().await
+    }
+
+    async fn heal(self, cluster: &mut Cluster, member: usize) -> Result<()> {
+        if self == Self::Vanish {
+            cluster.network.link_up(member)?;
+        }
+        cluster.start_member(member)?;
+        cluster.await_response(member, LIMIT).await
+    }
 }
 
 pub fn run(args: &FailoverArgs) -> Result<()> {
@@ -73,9 +110,10 @@ impl FailoverArgs {
                 .canonicalize()
                 .with_context(|| program.display().to_string())?,
             members: self.masters,
+            witness: self.witness,
             agents: 0,
             folder: self.data_dir.clone(),
-            loopback: self.level == Level::Store,
+            loopback: self.level == Level::Store && self.fault == Fault::Kill,
             upgrade_to: None,
             slow_fsync: match self.fsync_delay {
                 0 => None,
@@ -107,8 +145,9 @@ async fn measure(args: &FailoverArgs) -> Result<()> {
         sleep(SETTLE).await;
         let leading = leading(&cluster).await?;
         let killed = Instant::now();
-        cluster.members[leading].kill().await?;
-        let left: Vec<usize> = (0..args.masters)
+        args.fault.strike(&mut cluster, leading).await?;
+        let left: Vec<usize> = cluster
+            .serving()
             .filter(|other| *other != leading)
             .collect();
         let name = format!("failover-{number}");
@@ -121,8 +160,7 @@ async fn measure(args: &FailoverArgs) -> Result<()> {
         );
         writes.push(write);
         binds.push(bound);
-        cluster.start_member(leading)?;
-        cluster.await_response(leading, LIMIT).await?;
+        args.fault.heal(&mut cluster, leading).await?;
     }
     cluster.stop().await?;
     // All results are printed before one of them is found too high.
@@ -151,9 +189,8 @@ pub async fn leading(cluster: &Cluster) -> Result<usize> {
             .await
             .unwrap_or_default();
         let found = cluster
-            .members
-            .iter()
-            .position(|member| Some(&member.name) == name.as_ref());
+            .serving()
+            .find(|at| Some(&cluster.members[*at].name) == name.as_ref());
         if let Some(found) = found {
             return Ok(found);
         }

@@ -6,6 +6,7 @@ mod links;
 mod on_node;
 mod schedule;
 mod symptoms;
+mod witness;
 
 use std::fmt;
 use std::str::FromStr;
@@ -56,6 +57,7 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::HogImages, "hog-images"),
     (Kind::HogMemory, "hog-memory"),
     (Kind::HogPids, "hog-pids"),
+    (Kind::WitnessAhead, "witness-ahead"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -142,6 +144,8 @@ pub enum Kind {
     HogMemory,
     /// A pod takes all process ids.
     HogPids,
+    /// One master misses writes, then the other is killed: the witness is the only survivor that has them.
+    WitnessAhead,
 }
 
 impl fmt::Display for Kind {
@@ -199,7 +203,7 @@ impl Kind {
             | Self::NodeFullInodes
             | Self::NodeClock => Some(Target::Node),
             Self::Restore => Some(Target::Random),
-            Self::Provision => Some(Target::Leader),
+            Self::Provision | Self::WitnessAhead => Some(Target::Leader),
             _ => self.is_hog().then_some(Target::Node),
         }
     }

@@ -51,8 +51,7 @@ pub struct Kube {
 
 impl Kube {
     pub fn new(shared: Rc<Shared>, cluster: &Cluster) -> Result<Self> {
-        let numbers = 0..cluster.members.len();
-        let masters = numbers.map(|number| cluster.kubeconfig(number));
+        let masters = cluster.serving().map(|number| cluster.kubeconfig(number));
         Ok(Self {
             shared,
             masters: masters.collect::<Result<_>>()?,

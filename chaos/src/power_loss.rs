@@ -85,6 +85,7 @@ async fn await_start(cluster: &mut Cluster, number: usize) -> Result<()> {
 fn setting(args: &PowerLossArgs, members: usize, folder: &str) -> Result<Setting> {
     std::fs::create_dir_all(&args.data_dir)?;
     Ok(Setting {
+        witness: false,
         level: Level::Store,
         program: built(args.program.as_ref(), "xebec")?,
         upgrade_to: None,

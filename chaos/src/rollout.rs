@@ -76,6 +76,7 @@ async fn measure(args: &RolloutArgs) -> Result<()> {
         None => beside("xebec")?,
     };
     let setting = Setting {
+        witness: false,
         level: Level::Cluster,
         program: program
             .canonicalize()

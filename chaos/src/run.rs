@@ -55,6 +55,9 @@ pub struct RunArgs {
     pub leader_change_seconds: f64,
     #[arg(long, default_value_t = 3)]
     pub members: usize,
+    /// Two masters and a witness, at the level `cluster`.
+    #[arg(long, conflicts_with = "upgrade_to")]
+    pub witness: bool,
     /// Nodes with real containers beside them, at the level `nodes` and in an upgrade.
     #[arg(long, default_value_t = 2)]
     pub nodes: usize,
@@ -174,9 +177,10 @@ impl RunArgs {
             file.as_ref()
                 .map(|file| format!(" --{flag} {}", file.display()))
         });
+        let witness = if self.witness { " --witness" } else { "" };
         let programs: String = programs.into_iter().flatten().collect();
         format!(
-            "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}{programs}"
+            "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}{programs}{witness}"
         )
     }
 
@@ -305,6 +309,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         small_disk: root,
         delay: root && !args.loopback && can_delay(),
         nodes: args.level == Level::Nodes,
+        witness: args.witness,
     };
     let (kinds, left_out) = args.kinds(has)?;
     let either = |one, other| kinds.contains(&one) || kinds.contains(&other);
@@ -313,6 +318,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         program: args.program()?,
         upgrade_to: args.upgrade_to()?,
         members: args.members,
+        witness: args.witness,
         agents: args.agents(),
         folder: args.data_dir.clone(),
         loopback: args.loopback,

@@ -27,9 +27,7 @@ impl Cluster {
         self.await_response(0, START_LIMIT).await?;
         ensure!(file.is_file(), "{} is not there", file.display());
         for number in 1..self.members.len() {
-            let token = self.token(0, "server").await?;
-            self.set_master_arguments(number, Some((0, token)));
-            self.start_member(number)?;
+            self.join(number, 0).await?;
             self.await_response(number, START_LIMIT).await?;
         }
         Ok(())
@@ -104,8 +102,16 @@ impl Cluster {
         let name = self.members[number].name.clone();
         self.xebec(another, &["member", "remove", &name]).await?;
         self.wipe(number).await?;
-        let token = self.token(another, "server").await?;
-        self.set_master_arguments(number, Some((another, token)));
+        self.join(number, another).await
+    }
+
+    async fn join(&mut self, number: usize, master: usize) -> Result<()> {
+        if self.is_witness(number) {
+            self.set_witness_arguments(number, master).await?;
+        } else {
+            let token = self.token(master, "server").await?;
+            self.set_master_arguments(number, Some((master, token)));
+        }
         self.start_member(number)
     }
 }

@@ -11,8 +11,7 @@ const PEER_PORT: u16 = 2380;
 impl Cluster {
     /// Where clients of etcd's API find the members.
     pub fn urls(&self) -> Vec<String> {
-        let numbers = 0..self.members.len();
-        numbers
+        self.serving()
             .map(|number| self.url(number, CLIENT_PORT))
             .collect()
     }

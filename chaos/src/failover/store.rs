@@ -42,14 +42,13 @@ pub async fn measure(args: &FailoverArgs) -> Result<()> {
         sleep(SETTLE).await;
         let member = leading(&cluster).await?;
         let from = shared.now();
-        cluster.members[member].kill().await?;
+        args.fault.strike(&mut cluster, member).await?;
         await_write(&shared, from).await?;
         // Longer gaps than the first may come.
         sleep(SETTLE).await;
         let to = shared.now();
         kills.push(Kill { member, from, to });
-        cluster.start_member(member)?;
-        cluster.await_response(member, LIMIT).await?;
+        args.fault.heal(&mut cluster, member).await?;
     }
     let history = end::collect(&mut cluster, &shared, clients, watchers).await?;
     cluster.stop().await?;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, hogs, on_node, symptoms};
+use super::{Kind, Step, Strike, Target, hogs, on_node, symptoms, witness};
 use crate::cluster::disk::{self, Resource};
 use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
 use crate::history::Exhaustion;
@@ -41,6 +41,7 @@ pub struct Needs {
     pub delay: bool,
     /// Nodes with real containers.
     pub nodes: bool,
+    pub witness: bool,
 }
 
 impl Kind {
@@ -53,6 +54,7 @@ impl Kind {
             | Self::Bridge
             | Self::Flap
             | Self::Loss => (has.links, "needs network namespaces (root)"),
+            Self::WitnessAhead => (has.witness, "needs a witness (--witness)"),
             Self::Delay => (has.delay, "needs a kernel with netem"),
             Self::SlowFsync => (
                 has.slow_fsync,
@@ -219,6 +221,7 @@ impl Nemesis {
             Kind::FullDisk => fill(cluster, targets, Resource::Bytes),
             Kind::FullInodes => fill(cluster, targets, Resource::Inodes),
             Kind::Restore => restore(cluster, targets[0], until).await,
+            Kind::WitnessAhead => witness::leave_ahead(cluster, strike.random).await,
             Kind::Members => replace(cluster, targets[0]).await,
             Kind::RollingRestart => rolling_restart(cluster).await,
             Kind::Flap => flap(cluster, targets, until, drops).await,

@@ -70,7 +70,12 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
 fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,
-        Kind::Members | Kind::RollingRestart | Kind::All | Kind::Provision | Kind::Restore
+        Kind::Members
+            | Kind::RollingRestart
+            | Kind::All
+            | Kind::Provision
+            | Kind::Restore
+            | Kind::WitnessAhead
     ) || kind.is_hog()
 }
 

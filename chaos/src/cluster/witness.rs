@@ -1,0 +1,40 @@
+//! The member that is a witness: `xebec witness`, which has no API to ask.
+
+use std::ops::Range;
+
+use anyhow::Result;
+
+use super::{API_PORT, Cluster};
+
+impl Cluster {
+    /// The members that clients can call.
+    pub fn serving(&self) -> Range<usize> {
+        0..self.members.len() - usize::from(self.setting.witness)
+    }
+
+    pub(super) fn is_witness(&self, number: usize) -> bool {
+        !self.serving().contains(&number)
+    }
+
+    pub(super) async fn set_witness_arguments(
+        &mut self,
+        number: usize,
+        master: usize,
+    ) -> Result<()> {
+        let token = self.token(master, "witness").await?;
+        self.members[number].arguments = vec![
+            "witness".to_owned(),
+            format!("--data-dir={}", self.members[number].data().display()),
+            format!("--node-name={}", self.members[number].name),
+            format!("--advertise-address={}", self.address(number)),
+            format!("--join=https://{}:{API_PORT}", self.address(master)),
+            format!("--token={token}"),
+        ];
+        Ok(())
+    }
+
+    /// It is healthy only while it votes and has caught up.
+    pub(super) async fn witness_responds(&self, number: usize) -> Result<()> {
+        self.xebec(number, &["status"]).await.map(drop)
+    }
+}
