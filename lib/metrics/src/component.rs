@@ -1,0 +1,89 @@
+//! The components, and which metrics are on the page of each.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use crate::{CounterVec, Family, GaugeVec, HistogramVec, Page};
+
+/// A program of upstream, which Prometheus scrapes as a job of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Component {
+    ApiServer,
+    Scheduler,
+    /// The scheduler's `/metrics/resources`.
+    PodResources,
+    ControllerManager,
+    Kubelet,
+    Proxy,
+    /// The datastore of a master.
+    Store,
+}
+
+type Write = dyn Fn(&mut Page) + Send + Sync;
+
+static COLLECTORS: Mutex<Vec<(Component, Weak<Write>)>> = Mutex::new(Vec::new());
+
+/// Its metrics leave the page when it is dropped.
+#[must_use]
+pub struct Collector {
+    _write: Arc<Write>,
+}
+
+impl Component {
+    /// `name` is the whole name, with its `_total`.
+    pub const fn counter<const N: usize>(
+        self,
+        name: &'static str,
+        help: &'static str,
+        labels: [&'static str; N],
+    ) -> CounterVec<N> {
+        Family::new(self, name, help, labels, &[])
+    }
+
+    pub const fn gauge<const N: usize>(
+        self,
+        name: &'static str,
+        help: &'static str,
+        labels: [&'static str; N],
+    ) -> GaugeVec<N> {
+        Family::new(self, name, help, labels, &[])
+    }
+
+    /// `buckets` are upper bounds in ascending order, without infinity.
+    pub const fn histogram<const N: usize>(
+        self,
+        name: &'static str,
+        help: &'static str,
+        labels: [&'static str; N],
+        buckets: &'static [f64],
+    ) -> HistogramVec<N> {
+        Family::new(self, name, help, labels, buckets)
+    }
+
+    /// Calls `write` at each scrape, as long as the result lives.
+    pub fn collect(self, write: impl Fn(&mut Page) + Send + Sync + 'static) -> Collector {
+        let write: Arc<Write> = Arc::new(write);
+        let mut all = COLLECTORS.lock();
+        all.retain(|(_, write)| write.strong_count() > 0);
+        all.push((self, Arc::downgrade(&write)));
+        Collector { _write: write }
+    }
+
+    /// Its metrics and those of the process.
+    pub fn page(self) -> Page {
+        let mut page = Page::default();
+        self.write(&mut page);
+        page.process();
+        page
+    }
+
+    /// Adds its metrics to a page.
+    pub fn write(self, page: &mut Page) {
+        // A copy: a collector may use a metric for the first time.
+        let all = COLLECTORS.lock().clone();
+        let own = all.iter().filter(|(component, _)| *component == self);
+        own.filter_map(|(_, write)| write.upgrade())
+            .for_each(|write| write(page));
+    }
+}

@@ -1,0 +1,193 @@
+//! A metric's series by their label values: a hash trie that only grows, so that it is read without a lock.
+
+use std::hash::BuildHasher;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use foldhash::fast::RandomState;
+
+use crate::values::Value;
+use crate::{Collector, Component, Counter, Gauge, Histogram, Page};
+
+/// Further label values share one series, whose labels are all [`OVERFLOW`].
+const MAX_SERIES: usize = 20_000;
+const OVERFLOW: &str = "other";
+
+pub type CounterVec<const N: usize> = Family<Counter, N>;
+pub type GaugeVec<const N: usize> = Family<Gauge, N>;
+pub type HistogramVec<const N: usize> = Family<Histogram, N>;
+
+/// A metric with `N` labels. [`Component`] makes it.
+pub struct Family<V, const N: usize> {
+    component: Component,
+    name: &'static str,
+    help: &'static str,
+    labels: [&'static str; N],
+    buckets: &'static [f64],
+    registered: OnceLock<(RandomState, Collector)>,
+    root: Slot<V, N>,
+    len: AtomicUsize,
+}
+
+type Slot<V, const N: usize> = OnceLock<Box<Series<V, N>>>;
+
+struct Series<V, const N: usize> {
+    hash: u64,
+    labels: [Box<str>; N],
+    is_removed: AtomicBool,
+    value: V,
+    /// By the next two bits of the hash.
+    children: [Slot<V, N>; 4],
+}
+
+impl<V, const N: usize> Series<V, N> {
+    fn labels(&self) -> [&str; N] {
+        self.labels.each_ref().map(|label| &**label)
+    }
+}
+
+impl<V: Value, const N: usize> Family<V, N> {
+    pub(crate) const fn new(
+        component: Component,
+        name: &'static str,
+        help: &'static str,
+        labels: [&'static str; N],
+        buckets: &'static [f64],
+    ) -> Self {
+        Self {
+            component,
+            name,
+            help,
+            labels,
+            buckets,
+            registered: OnceLock::new(),
+            root: OnceLock::new(),
+            len: AtomicUsize::new(0),
+        }
+    }
+
+    /// The series with these label values, which is shown from now on. The hottest paths keep the result.
+    pub fn with(&'static self, labels: [&str; N]) -> &'static V {
+        let (hasher, _) = self.registered.get_or_init(|| {
+            let collector = self.component.collect(move |page| self.write(page));
+            (RandomState::default(), collector)
+        });
+        let hash = hasher.hash_one(labels);
+        let (mut slot, mut path) = (&self.root, hash);
+        loop {
+            let is_full = slot.get().is_none() && self.len.load(Relaxed) >= MAX_SERIES;
+            if is_full && labels != [OVERFLOW; N] {
+                return self.with([OVERFLOW; N]);
+            }
+            let series = slot.get_or_init(|| self.new_series(hash, labels));
+            if series.hash == hash && series.labels() == labels {
+                if series.is_removed.load(Relaxed) {
+                    series.is_removed.store(false, Relaxed);
+                }
+                return &series.value;
+            }
+            slot = &series.children[(path & 3) as usize];
+            path = path.rotate_right(2);
+        }
+    }
+
+    /// Takes the series that `keep` rejects off the page, until [`Self::with`] names them again.
+    pub fn retain(&self, keep: impl Fn([&str; N]) -> bool) {
+        for series in self.shown() {
+            if !keep(series.labels()) {
+                series.is_removed.store(true, Relaxed);
+            }
+        }
+    }
+
+    fn new_series(&self, hash: u64, labels: [&str; N]) -> Box<Series<V, N>> {
+        self.len.fetch_add(1, Relaxed);
+        Box::new(Series {
+            hash,
+            labels: labels.map(Box::from),
+            is_removed: AtomicBool::new(false),
+            value: V::new(self.buckets),
+            children: Default::default(),
+        })
+    }
+
+    fn shown(&self) -> Vec<&Series<V, N>> {
+        let (mut found, mut slots) = (Vec::new(), vec![&self.root]);
+        while let Some(slot) = slots.pop() {
+            let Some(series) = slot.get() else { continue };
+            slots.extend(&series.children);
+            if !series.is_removed.load(Relaxed) {
+                found.push(&**series);
+            }
+        }
+        found
+    }
+
+    fn write(&self, page: &mut Page) {
+        let mut all = self.shown();
+        all.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        page.family(self.name, V::KIND, self.help);
+        for series in all {
+            let labels: [_; N] = std::array::from_fn(|i| (self.labels[i], &*series.labels[i]));
+            series.value.write(page, self.name, &labels);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(component: Component) -> String {
+        let mut page = Page::default();
+        component.write(&mut page);
+        page.finish()
+    }
+
+    #[test]
+    fn threads_lose_no_count_and_series_are_bounded() {
+        static CALLS: CounterVec<1> = Component::Proxy.counter("calls_total", "Calls", ["n"]);
+        const THREADS: usize = 4;
+        std::thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope
+                    .spawn(|| (0..2 * MAX_SERIES).for_each(|n| CALLS.with([&n.to_string()]).inc()));
+            }
+        });
+        let all = CALLS.shown();
+        assert!(all.len() <= MAX_SERIES + THREADS);
+        assert_eq!(CALLS.with(["7"]).get(), THREADS as u64);
+        let sum: u64 = all.iter().map(|series| series.value.get()).sum();
+        assert_eq!(sum, (THREADS * 2 * MAX_SERIES) as u64);
+    }
+
+    #[test]
+    fn buckets_are_cumulative_and_include_their_bound() {
+        static SIZES: HistogramVec<1> = Component::Kubelet.histogram("s", "S", ["a"], &[1.0, 1e6]);
+        for value in [1.0, 1.5, 2e6] {
+            SIZES.with(["x"]).observe(value);
+        }
+        let expected = r#"# HELP s S
+# TYPE s histogram
+s_bucket{a="x",le="1"} 1
+s_bucket{a="x",le="1e+06"} 2
+s_bucket{a="x",le="+Inf"} 3
+s_sum{a="x"} 2000002.5
+s_count{a="x"} 3
+"#;
+        assert_eq!(text(Component::Kubelet), expected);
+    }
+
+    #[test]
+    fn removed_series_and_dropped_collectors_leave_the_page() {
+        static OPEN: GaugeVec<1> = Component::Scheduler.gauge("open", "Open", ["a"]);
+        let guard = OPEN.with(["x"]).track();
+        let collector = Component::Scheduler.collect(|page| page.series("more", &[], 2.0, None));
+        assert!(text(Component::Scheduler).ends_with("open{a=\"x\"} 1\nmore 2\n"));
+        drop((guard, collector));
+        OPEN.retain(|[a]| a != "x");
+        assert!(text(Component::Scheduler).ends_with("gauge\n"));
+        OPEN.with(["x"]);
+        assert!(text(Component::Scheduler).ends_with("open{a=\"x\"} 0\n"));
+    }
+}
