@@ -6,6 +6,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/warning`, `staging/src/k8s.io/apiserver/pkg/audit/context.go`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use api_machinery::EmptyField;
 use parking_lot::Mutex;
@@ -37,6 +38,7 @@ struct Recorded {
     audited: AuditLevel,
     empty: Vec<EmptyField>,
     has_written: bool,
+    waited: Duration,
 }
 
 impl RequestRecorder {
@@ -56,6 +58,15 @@ impl RequestRecorder {
 
     pub fn has_written(&self) -> bool {
         self.0.lock().has_written
+    }
+
+    /// Adds time that does not count against the server's latency objectives: that of webhooks, and the wait for a seat.
+    pub fn add_wait(&self, time: Duration) {
+        self.0.lock().waited += time;
+    }
+
+    pub fn waited(&self) -> Duration {
+        self.0.lock().waited
     }
 
     /// For a request that starts again.

@@ -44,6 +44,7 @@ pub use audit::{AuditConfig, AuditError, PolicyError};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
 pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
 pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
+pub use server::component_port::ComponentPort;
 pub use server::config::{Config, Inside, Security};
 pub use server::security::{SecurityConfig, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};

@@ -1,90 +1,34 @@
 //! The API server's own metrics, under Kubernetes' names.
-//!
-//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/metrics`.
 
-use std::sync::atomic::AtomicI64;
-use std::time::Duration;
+pub(crate) mod admission_steps;
+pub(crate) mod features;
+mod requests;
+mod rest_client;
 
 use admission::AdmissionMetrics;
-use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::Histogram;
+use component_metrics::{HealthChecks, Page};
 use prometheus_client::registry::Registry;
+use tokio::runtime::Handle;
 
 use crate::aggregator::AggregatorMetrics;
 use crate::audit::AuditCounters;
 
-/// Upper bounds of the latency histogram, in seconds.
-const LATENCY_BUCKETS: [f64; 12] = [
-    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0,
-];
+pub(crate) use requests::RequestTimer;
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(crate) struct RequestLabels {
-    pub verb: &'static str,
-    pub group: String,
-    pub version: String,
-    pub resource: String,
-    pub subresource: String,
-    pub code: u16,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(crate) struct VerbLabels {
-    pub verb: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct KindLabels {
-    request_kind: &'static str,
-}
-
-/// Counters and their registry.
+/// The metrics that belong to one server; the others are statics.
 pub(crate) struct Metrics {
     registry: Registry,
-    requests: Family<RequestLabels, Counter>,
-    latency: Family<VerbLabels, Histogram>,
-    inflight: Family<KindLabels, Gauge<i64, AtomicI64>>,
-    pub watchers: Gauge<i64, AtomicI64>,
+    /// Where requests run. Scrapes run with the heavy work.
+    pub runtime: Handle,
+    pub health_checks: HealthChecks,
     pub audit: AuditCounters,
     pub admission: AdmissionMetrics,
     pub aggregator: AggregatorMetrics,
 }
 
-fn latency() -> Histogram {
-    Histogram::new(LATENCY_BUCKETS)
-}
-
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::default();
-        let requests = Family::<RequestLabels, Counter>::default();
-        registry.register(
-            "apiserver_request",
-            "Requests by verb, resource and status code",
-            requests.clone(),
-        );
-        let make: fn() -> Histogram = latency;
-        let latency = Family::<VerbLabels, Histogram>::new_with_constructor(make);
-        registry.register(
-            "apiserver_request_duration_seconds",
-            "Request latency by verb",
-            latency.clone(),
-        );
-        let inflight = Family::default();
-        registry.register(
-            "apiserver_current_inqueue_requests",
-            "Requests queued for a seat",
-            Family::clone(&inflight),
-        );
-        let watchers = Gauge::default();
-        registry.register(
-            "apiserver_longrunning_requests",
-            "Watches that are open",
-            Gauge::clone(&watchers),
-        );
         let audit = AuditCounters::default();
         registry.register(
             "apiserver_audit_event",
@@ -105,35 +49,17 @@ impl Default for Metrics {
             aggregator,
             audit,
             registry,
-            requests,
-            latency,
-            inflight,
-            watchers,
+            runtime: Handle::current(),
+            health_checks: HealthChecks::default(),
         }
     }
 }
 
 impl Metrics {
-    pub fn count(&self, labels: RequestLabels, took: Duration) {
-        if labels.verb != "watch" {
-            self.latency
-                .get_or_create(&VerbLabels { verb: labels.verb })
-                .observe(took.as_secs_f64());
-        }
-        self.requests.get_or_create(&labels).inc();
-    }
-
-    /// All metrics as text; `waiting` says how many requests of each sort wait for a seat.
-    pub fn text(&self, waiting: &[(&'static str, usize)]) -> String {
-        for (request_kind, count) in waiting {
-            let count = i64::try_from(*count).unwrap_or(i64::MAX);
-            self.inflight
-                .get_or_create(&KindLabels { request_kind })
-                .set(count);
-        }
-        let mut out = String::new();
+    pub fn write(&self, page: &mut Page) {
+        let mut text = String::new();
         // Writing to a string does not fail.
-        let _ = prometheus_client::encoding::text::encode(&mut out, &self.registry);
-        out
+        let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);
+        page.open_metrics(&text);
     }
 }

@@ -11,7 +11,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Instant;
 
 use admission::RequestRecorder;
 use api_machinery::Status;
@@ -33,7 +32,7 @@ use crate::endpoints::options::{Query, is_pretty};
 use crate::endpoints::{Context, Request, Response, deadline, protobuf};
 use crate::handlers::authorization::require;
 use crate::handlers::{Core, nonresource, subresources, verbs, work_estimator};
-use crate::metrics::RequestLabels;
+use crate::metrics::RequestTimer;
 
 use crate::endpoints::warnings::add_warnings;
 
@@ -73,17 +72,9 @@ impl Core {
         request: Request,
         recorder: &Arc<RequestRecorder>,
     ) -> (Result<Response, Status>, Option<HeaderValue>) {
-        let started = Instant::now();
         let info = RequestInfo::parse(&request.method, &request.path, &request.query);
         let is_stream = is_stream(&info);
-        let mut labels = RequestLabels {
-            verb: info.verb,
-            group: info.group.clone(),
-            version: info.version.clone(),
-            resource: info.resource.clone(),
-            subresource: info.subresource.clone(),
-            code: 200,
-        };
+        let timer = RequestTimer::start(&request, &info, is_stream, &self.registry);
         let span = request_span(&info);
         let mut record = None;
         let mut outcome = {
@@ -92,21 +83,11 @@ impl Core {
             let guarded = poll_fn(|cx| {
                 let _entered = span.enter();
                 let step = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx)));
-                step.unwrap_or_else(|panic| Poll::Ready(Err(panicked(&labels, &*panic))))
+                step.unwrap_or_else(|panic| Poll::Ready(Err(panicked(&timer, &*panic))))
             });
             guarded.await
         };
-        labels.code = outcome
-            .as_ref()
-            .map_or_else(|s| s.code, |a| a.status.as_u16());
-        if labels.code == 404 || labels.code == 403 {
-            // Paths that clients make up must not become metrics.
-            labels.resource.clear();
-            labels.subresource.clear();
-            labels.group.clear();
-            labels.version.clear();
-        }
-        self.metrics.count(labels, started.elapsed());
+        timer.finish(&mut outcome, recorder.waited());
         let audit_id = record.as_ref().and_then(|record| record.id());
         if let Some(record) = record {
             outcome = Box::pin(self.concluded(record, outcome, is_stream)).await;
@@ -372,14 +353,12 @@ const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, private");
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// The response to a request that met a fault of ours, which ends nothing but that request.
-fn panicked(request: &RequestLabels, panic: &(dyn Any + Send)) -> Status {
+fn panicked(request: &RequestTimer, panic: &(dyn Any + Send)) -> Status {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     tracing::error!(
         verb = request.verb,
-        group = request.group,
-        resource = request.resource,
-        subresource = request.subresource,
+        resource = ?request.names(),
         panic = text.unwrap_or_default(),
         "API request handler panicked"
     );

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server`.
 
+pub(crate) mod component_port;
 pub(crate) mod config;
 mod listener;
 pub(crate) mod security;
@@ -273,7 +274,7 @@ fn accept(
     let check = core.health.check("api-listener", TASK_FIX);
     tasks.spawn(check.keep_running(core.stop.clone(), move || {
         let (core, stop) = (core.clone(), core.stop.clone());
-        listener::serve(listener.clone(), tls.clone(), core, stop, all.clone())
+        listener::serve(listener.clone(), tls.clone(), core, stop, all.clone(), None)
     }));
     address
 }

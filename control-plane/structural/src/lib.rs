@@ -20,6 +20,7 @@ mod crd;
 mod field_path;
 mod go;
 mod json_path;
+mod metrics;
 mod openapi;
 mod props;
 mod review;

@@ -8,6 +8,7 @@ use api_machinery::{
 };
 use serde_json::Value;
 
+use crate::metrics::EVALUATION;
 use crate::schema::EMPTY_PATH;
 use crate::{Columns, Scale, Schema};
 
@@ -146,7 +147,9 @@ impl Version {
             errors.push(FieldError::invalid(&path, Value::Null, detail));
             return Vec::new();
         }
-        self.schema.evaluate(object, old, errors)
+        EVALUATION
+            .with([])
+            .time(|| self.schema.evaluate(object, old, errors))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicI64;
 
 use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -22,8 +23,7 @@ struct NameAndReason {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AggregatorMetrics {
     unavailable: Family<Name, Gauge<i64, AtomicI64>>,
-    /// A count. As a counter its metric would have the name of the other one, to which counters add `_total`.
-    times: Family<NameAndReason, Gauge<i64, AtomicI64>>,
+    times: Family<NameAndReason, Counter>,
 }
 
 impl AggregatorMetrics {
@@ -34,7 +34,8 @@ impl AggregatorMetrics {
             self.unavailable.clone(),
         );
         registry.register(
-            "aggregator_unavailable_apiservice_total",
+            // Counters get `_total` when they are written.
+            "aggregator_unavailable_apiservice",
             "How often an APIService became unavailable, by the reason",
             self.times.clone(),
         );

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use component_metrics::GaugeGuard;
 use flow_control::StreamSeat;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -14,6 +15,7 @@ pub(crate) struct ConnectionGuard(Arc<Permits>);
 struct Permits {
     _slot: OwnedSemaphorePermit,
     taken_over: OnceLock<StreamSeat>,
+    counted: OnceLock<GaugeGuard>,
 }
 
 impl ConnectionGuard {
@@ -21,7 +23,13 @@ impl ConnectionGuard {
         Self(Arc::new(Permits {
             _slot: slot,
             taken_over: OnceLock::new(),
+            counted: OnceLock::new(),
         }))
+    }
+
+    /// Counts the connection as a long-running request from now on.
+    pub fn count(&self, open: GaugeGuard) {
+        let _ = self.0.counted.set(open);
     }
 
     /// Keeps the seat of the stream that the connection is from now on: there is one at most.

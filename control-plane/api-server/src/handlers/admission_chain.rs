@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::endpoints::Context;
 use crate::handlers::Core;
 use crate::handlers::write::ExtraOps;
+use crate::metrics::admission_steps::StepTimer;
 use crate::registry::Resource;
 
 /// The attributes of a request's write.
@@ -105,9 +106,10 @@ impl Core {
     }
 
     async fn admit_once(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        let mut timer = StepTimer::start("admit", attributes);
         for plugin in &self.plugins {
             if plugin.handles(attributes) {
-                plugin.admit(attributes).await?;
+                timer.plugin(plugin.name(), plugin.admit(attributes).await, attributes)?;
             }
         }
         Ok(())
@@ -118,9 +120,10 @@ impl Core {
     /// # Errors
     /// What the first plugin to refuse says.
     pub async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
+        let mut timer = StepTimer::start("validate", attributes);
         for plugin in &self.plugins {
             if plugin.handles(attributes) {
-                plugin.validate(attributes).await?;
+                timer.plugin(plugin.name(), plugin.validate(attributes).await, attributes)?;
             }
         }
         Ok(())

@@ -5,6 +5,7 @@
 mod discovery;
 mod encryption;
 mod health;
+mod metrics;
 mod openapi;
 mod tunnel;
 
@@ -34,7 +35,7 @@ const TABLE: &[(&str, Handler)] = &[
     ("/livez", health::run),
     ("/readyz", health::run),
     ("/version", version),
-    ("/metrics", metrics),
+    ("/metrics", metrics::run),
     ("/api", discovery::api),
     ("/apis", discovery::apis),
     ("/openapi/v2", openapi::v2),
@@ -163,14 +164,4 @@ fn platform() -> &'static str {
         "aarch64" => "arm64",
         other => other,
     }
-}
-
-fn metrics(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> {
-    let (reads, writes) = core.flow.waiting();
-    let waiting = [
-        ("readOnly", reads),
-        ("mutating", writes),
-        ("heavy", core.heavy.waiting()),
-    ];
-    Ok(Response::text(StatusCode::OK, core.metrics.text(&waiting)))
 }

@@ -30,6 +30,7 @@ use crate::endpoints::body::{IncomingBody, RequestBody, ResponseBody};
 use crate::endpoints::connection::ConnectionGuard;
 use crate::endpoints::{Request, compression};
 use crate::handlers::Core;
+use crate::server::component_port::ComponentPort;
 use stalled::CutOffStalled;
 
 /// Connections that are open at once.
@@ -65,9 +66,11 @@ pub(crate) async fn serve(
     core: Arc<Core>,
     stop: CancellationToken,
     tasks: TaskTracker,
+    component: Option<ComponentPort>,
 ) {
     let acceptor = tls.map(TlsAcceptor::from);
-    let slots = Arc::new(Semaphore::new(connections_limit()));
+    let limit = component.map_or_else(connections_limit, |_| ComponentPort::CONNECTIONS_LIMIT);
+    let slots = Arc::new(Semaphore::new(limit));
     let mut warned: Option<Instant> = None;
     loop {
         let slot = tokio::select! {
@@ -91,9 +94,14 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let lasting = ConnectionGuard::new(slot);
+        let caller = Caller {
+            peer: None,
+            remote,
+            lasting: ConnectionGuard::new(slot),
+            component,
+        };
         let (acceptor, core, stop) = (acceptor.clone(), core.clone(), stop.clone());
-        tasks.spawn(connection(stream, remote, lasting, acceptor, core, stop));
+        tasks.spawn(connection(stream, caller, acceptor, core, stop));
     }
 }
 
@@ -108,20 +116,15 @@ fn connections_limit() -> usize {
 
 async fn connection(
     stream: TcpStream,
-    remote: IpAddr,
-    lasting: ConnectionGuard,
+    caller: Caller,
     acceptor: Option<TlsAcceptor>,
     core: Arc<Core>,
     stop: CancellationToken,
 ) {
     // Responses are small and written at once; waiting for more would only delay them.
     let _ = stream.set_nodelay(true);
-    let stream = CutOffStalled::new(stream, lasting.clone());
-    let caller = |peer| Caller {
-        peer,
-        remote,
-        lasting,
-    };
+    let stream = CutOffStalled::new(stream, caller.lasting.clone());
+    let caller = |peer| Caller { peer, ..caller };
     let Some(acceptor) = acceptor else {
         return http(stream, caller(None), core, stop).await;
     };
@@ -153,6 +156,8 @@ struct Caller {
     peer: Option<PeerCertificates>,
     remote: IpAddr,
     lasting: ConnectionGuard,
+    /// None on the port of the API.
+    component: Option<ComponentPort>,
 }
 
 async fn http<S>(stream: S, caller: Caller, core: Arc<Core>, stop: CancellationToken)
@@ -202,6 +207,12 @@ async fn respond(
     caller: Caller,
     mut request: http::Request<Incoming>,
 ) -> http::Response<ResponseBody> {
+    if let Some(port) = caller.component {
+        match port.route(request.uri()) {
+            Some(uri) => *request.uri_mut() = uri,
+            None => return ComponentPort::not_found(),
+        }
+    }
     let upgrade = request
         .headers()
         .contains_key(http::header::UPGRADE)

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use component_metrics::{Component, HistogramVec};
 use http::{HeaderMap, HeaderValue};
 use jiff::Timestamp;
 use parking_lot::RwLock;
@@ -18,6 +19,14 @@ use crate::request_info::decode;
 
 /// Chains whose verification is remembered.
 const CACHE_LIMIT: usize = 4096;
+
+#[rustfmt::skip]
+static EXPIRATION: HistogramVec<0> = Component::ApiServer.histogram(
+    "apiserver_client_certificate_expiration_seconds",
+    "Remaining lifetime of the certificates with which requests were authenticated",
+    [],
+    &[0.0, 1800.0, 3600.0, 7200.0, 21600.0, 43200.0, 86400.0, 172_800.0, 345_600.0, 604_800.0, 2_592e3, 7_776e3, 15_552e3, 31_104e3],
+);
 
 /// Verifies chains once, as long as they do not expire.
 pub(super) struct VerifiedPeers {
@@ -41,6 +50,16 @@ impl VerifiedPeers {
     }
 
     pub(super) fn verify(&self, peer: &PeerCertificates, now: Timestamp) -> PeerCertificate {
+        let verified = self.verify_once(peer, now);
+        if let PeerCertificate::Client(c) | PeerCertificate::FrontProxy(c) = &verified {
+            EXPIRATION
+                .with([])
+                .observe((c.not_after - now.as_second()) as f64);
+        }
+        verified
+    }
+
+    fn verify_once(&self, peer: &PeerCertificates, now: Timestamp) -> PeerCertificate {
         let generation = self.trust.generation();
         if let Some(known) = self.cached(peer, generation) {
             let (PeerCertificate::Client(c) | PeerCertificate::FrontProxy(c)) = &known else {

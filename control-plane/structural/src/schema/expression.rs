@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::compiled::{Additional, Check, Node, Types};
 use super::format::Format;
 use crate::field_path::resolve;
+use crate::metrics::COMPILATION;
 use crate::props::Props;
 
 /// Why a broken rule says that an object is wrong.
@@ -97,7 +98,7 @@ impl Rules {
         resource: bool,
     ) -> impl Iterator<Item = (&Rule, &Compiled)> {
         let compiled = self.compiled.get_or_init(|| {
-            let compile = |rule| compile(rule, node, resource);
+            let compile = |rule| COMPILATION.with([]).time(|| compile(rule, node, resource));
             self.rules.iter().map(compile).collect()
         });
         self.rules.iter().zip(compiled)

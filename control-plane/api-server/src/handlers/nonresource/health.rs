@@ -6,6 +6,7 @@
 
 use api_machinery::Status;
 use auth::{RequestInfo, Verdict, query_pairs};
+use component_metrics::Page;
 use health::Problem;
 use http::{Method, StatusCode};
 
@@ -66,6 +67,27 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     })
 }
 
+/// `/metrics/slis`. A scrape counts as a probe of each endpoint: no kubelet probes a master.
+pub(super) fn slis(core: &Core) -> Page {
+    let results = &core.metrics.health_checks;
+    for (name, problem) in checks(core) {
+        for endpoint in ["healthz", "livez", "readyz"] {
+            if belongs(name, endpoint) {
+                results.record(name, endpoint, problem.is_none());
+            }
+        }
+    }
+    results.page()
+}
+
+fn belongs(check: &str, endpoint: &str) -> bool {
+    match endpoint {
+        "livez" => ALWAYS.contains(&check),
+        "healthz" => check != SHUTDOWN,
+        _ => true,
+    }
+}
+
 fn checks(core: &Core) -> Checks {
     let shutdown = core.stopping().then(|| Problem {
         check: SHUTDOWN.to_owned(),
@@ -89,13 +111,8 @@ fn summary(
     is_excluded: impl Fn(&str) -> bool,
     may_see: impl Fn(&str) -> bool,
 ) -> (bool, String) {
-    let belongs = |name: &str| match endpoint {
-        "livez" => ALWAYS.contains(&name),
-        "healthz" => name != SHUTDOWN,
-        _ => true,
-    };
     let (mut passed, mut lines) = (true, String::new());
-    for (name, problem) in checks.iter().filter(|(name, _)| belongs(name)) {
+    for (name, problem) in checks.iter().filter(|(name, _)| belongs(name, endpoint)) {
         let shown = |problem: &Problem| match may_see(name) {
             true => reason(problem),
             false => "reason withheld".to_owned(),

@@ -68,7 +68,6 @@ pub(super) async fn run(
         query.allow_watch_bookmarks,
         query.send_initial_events == Some(true),
         core.stop.clone(),
-        core.metrics.watchers.clone(),
     );
     response(cx, channel, Box::pin(events)).await
 }

@@ -3,7 +3,6 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
@@ -12,7 +11,6 @@ use auth::RequestInfo;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use http::header::HeaderValue;
-use prometheus_client::metrics::gauge::Gauge;
 use serde_json::{Value, json};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -225,7 +223,6 @@ pub(super) struct WatchBody {
     timer: Pin<Box<Sleep>>,
     /// The server is stopping.
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
-    watchers: Gauge<i64, AtomicI64>,
 }
 
 impl WatchBody {
@@ -237,9 +234,7 @@ impl WatchBody {
         bookmarks: bool,
         marks_initial_events: bool,
         stop: CancellationToken,
-        watchers: Gauge<i64, AtomicI64>,
     ) -> Self {
-        watchers.inc();
         let deadline = Instant::now() + timeout;
         let mut body = Self {
             caches,
@@ -252,7 +247,6 @@ impl WatchBody {
             deadline,
             timer: Box::pin(tokio::time::sleep_until(deadline)),
             stopped: Box::pin(stop.cancelled_owned()),
-            watchers,
         };
         body.set_timer();
         body
@@ -360,11 +354,5 @@ impl Stream for WatchBody {
                 }
             }
         }
-    }
-}
-
-impl Drop for WatchBody {
-    fn drop(&mut self) {
-        self.watchers.dec();
     }
 }

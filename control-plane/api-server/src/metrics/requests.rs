@@ -1,0 +1,299 @@
+//! Counts and times requests. Labels name only what is served: paths that clients make up do not become series.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/metrics`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api_machinery::Status;
+use auth::{RequestInfo, query_pairs};
+use component_metrics::Component::ApiServer;
+use component_metrics::{
+    CounterVec, GaugeGuard, GaugeVec, Histogram, HistogramVec, exponential_buckets,
+};
+use futures::StreamExt;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, StatusCode};
+use http_body::Body;
+
+use super::rest_client::RestClient;
+use crate::endpoints::body::ResponseBody;
+use crate::endpoints::connection::ConnectionGuard;
+use crate::endpoints::{Request, Response};
+use crate::registry::Resource;
+use crate::registry::snapshot::Registry;
+
+const SECONDS: [f64; 23] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
+    10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
+];
+/// The paths that are timed, and named in the label `subresource`.
+const PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
+#[rustfmt::skip]
+const LABELS: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
+
+static REQUESTS: CounterVec<9> = ApiServer.counter(
+    "apiserver_request_total",
+    "Requests",
+    and(LABELS, &["dry_run", "code"]),
+);
+static TERMINATIONS: CounterVec<8> = ApiServer.counter(
+    "apiserver_request_terminations_total",
+    "Requests that were rejected for load, or that timed out",
+    and(LABELS, &["code"]),
+);
+static DURATIONS: HistogramVec<8> = ApiServer.histogram(
+    "apiserver_request_duration_seconds",
+    "Time until the response begins",
+    and(LABELS, &["dry_run"]),
+    &SECONDS,
+);
+static SLI_DURATIONS: HistogramVec<7> = ApiServer.histogram(
+    "apiserver_request_sli_duration_seconds",
+    "Time until the response begins, without webhooks and the wait for a seat",
+    LABELS,
+    SECONDS.split_at(2).1,
+);
+static SIZES: HistogramVec<7> = ApiServer.histogram(
+    "apiserver_response_sizes",
+    "Bytes of responses to reads, before compression",
+    LABELS,
+    &exponential_buckets::<7>(1000.0, 10.0),
+);
+static LONG_RUNNING: GaugeVec<7> = ApiServer.gauge(
+    "apiserver_longrunning_requests",
+    "Watches and other streams that are open",
+    LABELS,
+);
+static DEPRECATED: GaugeVec<5> = ApiServer.gauge(
+    "apiserver_requested_deprecated_apis",
+    "Deprecated APIs that were requested",
+    [
+        "group",
+        "removed_release",
+        "resource",
+        "subresource",
+        "version",
+    ],
+);
+
+/// The labels that all share, and more.
+const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a str; N] {
+    let mut all = [""; N];
+    let (first, rest) = all.split_at_mut(shared.len());
+    first.copy_from_slice(&shared);
+    rest.copy_from_slice(more);
+    all
+}
+
+/// What a request is about.
+enum Target {
+    /// With the index of its subresource.
+    Served(Arc<Resource>, Option<usize>),
+    /// Aggregated, just defined, or made up: group, version, resource and subresource.
+    Unknown(Box<[String; 4]>),
+    /// One of [`PATHS`], or empty.
+    Path(&'static str),
+}
+
+/// A request from its head to its response.
+pub(crate) struct RequestTimer {
+    started: Instant,
+    pub verb: &'static str,
+    scope: &'static str,
+    dry_run: &'static str,
+    target: Target,
+    client: Option<&'static RestClient>,
+    /// That of a request which asks to take it over.
+    connection: Option<ConnectionGuard>,
+}
+
+impl RequestTimer {
+    pub fn start(
+        request: &Request,
+        info: &RequestInfo,
+        is_stream: bool,
+        registry: &Registry,
+    ) -> Self {
+        let is_dry_run = request.query.contains("dryRun")
+            && query_pairs(&request.query).any(|(key, _)| key == "dryRun");
+        Self {
+            started: Instant::now(),
+            verb: verb(info, is_stream, &request.headers),
+            scope: scope(info),
+            dry_run: if is_dry_run { "All" } else { "" },
+            target: target(info, registry),
+            client: request.user.as_ref().map(|user| RestClient::of(&user.name)),
+            connection: request
+                .upgrade
+                .as_ref()
+                .and_then(|_| request.connection.clone()),
+        }
+    }
+
+    /// Group, version, resource and subresource.
+    pub fn names(&self) -> [&str; 4] {
+        match &self.target {
+            Target::Served(resource, part) => {
+                let kind = &resource.kind;
+                let part = part.map_or("", |at| &*kind.subresources[at].name);
+                [&*kind.group, &*resource.version, &*kind.plural, part]
+            }
+            Target::Unknown(names) => names.each_ref().map(String::as_str),
+            Target::Path(path) => ["", "", "", *path],
+        }
+    }
+
+    fn labels(&self, code: u16) -> [&str; 7] {
+        let is_unverified = code == 401 || code >= 300 && matches!(self.target, Target::Unknown(_));
+        let [group, version, resource, part] = if is_unverified { [""; 4] } else { self.names() };
+        let component = if self.scope.is_empty() {
+            ""
+        } else {
+            "apiserver"
+        };
+        [
+            component, group, resource, self.scope, part, self.verb, version,
+        ]
+    }
+
+    /// `waited` is the time that webhooks and flow control took.
+    pub fn finish(&self, outcome: &mut Result<Response, Status>, waited: Duration) {
+        let took = self.started.elapsed();
+        let code = outcome
+            .as_ref()
+            .map_or_else(|s| s.code, |r| r.status.as_u16());
+        let status = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let labels = self.labels(code);
+        REQUESTS
+            .with(and(labels, &[self.dry_run, status.as_str()]))
+            .inc();
+        if let Some(client) = self.client {
+            client.record(self.verb, status, took);
+        }
+        // The 429 of an eviction is the decision of a PodDisruptionBudget.
+        if outcome.is_err() && (code == 504 || code == 429 && self.names()[3] != "eviction") {
+            TERMINATIONS.with(and(labels, &[status.as_str()])).inc();
+        }
+        // A user without permissions creates no histograms.
+        if matches!(code, 401 | 403 | 405) || matches!(self.target, Target::Path("")) {
+            return;
+        }
+        self.record_deprecation();
+        if matches!(self.verb, "WATCH" | "CONNECT") {
+            if let Ok(response) = outcome {
+                self.keep_while_open(response, LONG_RUNNING.with(labels).track());
+            }
+            return;
+        }
+        DURATIONS
+            .with(and(labels, &[self.dry_run]))
+            .observe(took.as_secs_f64());
+        if self.dry_run.is_empty() {
+            let own = took.saturating_sub(waited);
+            SLI_DURATIONS.with(labels).observe(own.as_secs_f64());
+        }
+        if let (Ok(response), "GET" | "LIST") = (outcome, self.verb) {
+            measure(&mut response.body, SIZES.with(labels));
+        }
+    }
+
+    /// What the control plane itself requests is nothing that a user could migrate.
+    fn record_deprecation(&self) {
+        let [group, version, plural, part] = self.names();
+        if let (Target::Served(resource, _), None) = (&self.target, self.client)
+            && (resource.types.deprecation().is_some()
+                || (group, plural) == ("", "componentstatuses"))
+        {
+            DEPRECATED.with([group, "", plural, part, version]).set(1.0);
+        }
+    }
+
+    fn keep_while_open(&self, response: &mut Response, open: GaugeGuard) {
+        if let (StatusCode::SWITCHING_PROTOCOLS, Some(connection)) =
+            (response.status, &self.connection)
+        {
+            return connection.count(open);
+        }
+        response.body = match std::mem::take(&mut response.body) {
+            ResponseBody::Stream(stream) => {
+                ResponseBody::Stream(Box::pin(stream.inspect(move |_| {
+                    let _ends_with_the_stream = &open;
+                })))
+            }
+            other => other,
+        };
+    }
+}
+
+/// Observes the size of a body; that of one in pieces when it ends.
+fn measure(body: &mut ResponseBody, sizes: &'static Histogram) {
+    if let Some(bytes) = body.size_hint().exact() {
+        return sizes.observe(bytes as f64);
+    }
+    if let ResponseBody::Pieces(pieces) = body {
+        let mut source = std::mem::replace(pieces, Box::new(std::iter::empty()));
+        let mut bytes = 0;
+        let counted = std::iter::from_fn(move || {
+            let next = source.next();
+            match &next {
+                Some(piece) => bytes += piece.as_ref().map_or(0, |piece| piece.len()),
+                None => sizes.observe(bytes as f64),
+            }
+            next
+        });
+        *pieces = Box::new(counted.fuse());
+    }
+}
+
+fn target(info: &RequestInfo, registry: &Registry) -> Target {
+    if !info.is_resource {
+        let known = PATHS.into_iter().find(|path| *path == info.path);
+        return Target::Path(known.unwrap_or_default());
+    }
+    if let Some(resource) = registry.resource(&info.group, &info.version, &info.resource) {
+        let parts = &resource.kind.subresources;
+        let part = parts
+            .iter()
+            .position(|part| *part.name == *info.subresource);
+        return Target::Served(resource, part);
+    }
+    let names = [
+        &info.group,
+        &info.version,
+        &info.resource,
+        &info.subresource,
+    ];
+    Target::Unknown(Box::new(names.map(String::clone)))
+}
+
+fn verb(info: &RequestInfo, is_stream: bool, headers: &HeaderMap) -> &'static str {
+    let is_apply = || {
+        let media_type = headers.get(CONTENT_TYPE);
+        media_type.is_some_and(|value| value.as_bytes().starts_with(b"application/apply-patch"))
+    };
+    match info.verb {
+        "watch" => "WATCH",
+        _ if is_stream => "CONNECT",
+        "list" if info.name.is_empty() => "LIST",
+        "get" | "head" | "list" => "GET",
+        "create" | "post" => "POST",
+        "update" | "put" => "PUT",
+        "patch" if is_apply() => "APPLY",
+        "patch" => "PATCH",
+        "delete" | "deletecollection" => "DELETE",
+        _ => "other",
+    }
+}
+
+fn scope(info: &RequestInfo) -> &'static str {
+    if !info.is_resource {
+        ""
+    } else if !info.name.is_empty() || info.verb == "create" {
+        "resource"
+    } else if info.namespace.is_empty() {
+        "cluster"
+    } else {
+        "namespace"
+    }
+}
