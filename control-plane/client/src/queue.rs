@@ -9,6 +9,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use component_metrics::{QueueMetrics, Queued, Working};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -19,10 +20,11 @@ const BASE_DELAY: Duration = Duration::from_millis(5);
 const MAX_DELAY: Duration = Duration::from_secs(1000);
 
 struct State<T> {
-    ready: VecDeque<T>,
+    metrics: Option<Arc<QueueMetrics>>,
+    ready: VecDeque<(T, Option<Queued>)>,
     /// Everything in `ready`, and what was added while it was being worked on.
     dirty: HashSet<T>,
-    working: HashSet<T>,
+    working: HashMap<T, Option<Working>>,
     delayed: BinaryHeap<Reverse<(Instant, u64, Slot<T>)>>,
     failures: HashMap<T, u32>,
     sequence: u64,
@@ -66,15 +68,23 @@ impl<T: Clone + Eq + Hash> Default for WorkQueue<T> {
 impl<T: Clone + Eq + Hash> WorkQueue<T> {
     pub fn new() -> Self {
         let state = State {
+            metrics: None,
             ready: VecDeque::new(),
             dirty: HashSet::new(),
-            working: HashSet::new(),
+            working: HashMap::new(),
             delayed: BinaryHeap::new(),
             failures: HashMap::new(),
             sequence: 0,
             closed: false,
         };
         Self(Arc::new((Mutex::new(state), Notify::new())))
+    }
+
+    /// A queue that the controller manager's `workqueue_*` metrics show.
+    pub fn named(name: &str) -> Self {
+        let queue = Self::new();
+        queue.0.0.lock().metrics = Some(QueueMetrics::of_controller(name));
+        queue
     }
 
     pub fn add(&self, key: T) {
@@ -98,6 +108,9 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
     pub fn retry(&self, key: T) {
         let delay = {
             let mut state = self.0.0.lock();
+            if let Some(metrics) = &state.metrics {
+                metrics.retried();
+            }
             let failures = state.failures.entry(key.clone()).or_default();
             let delay = BASE_DELAY
                 .saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX))
@@ -137,9 +150,9 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
                     return None;
                 }
                 state.release_due(Instant::now());
-                if let Some(key) = state.ready.pop_front() {
+                if let Some((key, queued)) = state.ready.pop_front() {
                     state.dirty.remove(&key);
-                    state.working.insert(key.clone());
+                    state.working.insert(key.clone(), queued.map(Queued::start));
                     if !state.ready.is_empty() {
                         self.0.1.notify_one();
                     }
@@ -159,7 +172,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         let mut state = self.0.0.lock();
         state.working.remove(key);
         if state.dirty.contains(key) {
-            state.ready.push_back(key.clone());
+            state.push(key.clone());
             drop(state);
             self.0.1.notify_one();
         }
@@ -175,9 +188,14 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
 
 impl<T: Clone + Eq + Hash> State<T> {
     fn add(&mut self, key: T) {
-        if self.dirty.insert(key.clone()) && !self.working.contains(&key) {
-            self.ready.push_back(key);
+        if self.dirty.insert(key.clone()) && !self.working.contains_key(&key) {
+            self.push(key);
         }
+    }
+
+    fn push(&mut self, key: T) {
+        let queued = self.metrics.as_ref().map(QueueMetrics::queued);
+        self.ready.push_back((key, queued));
     }
 
     fn release_due(&mut self, now: Instant) {

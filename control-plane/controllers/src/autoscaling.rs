@@ -9,13 +9,15 @@
 mod calculate;
 mod evaluate;
 mod history;
+mod metrics;
 mod sources;
 mod status;
 mod target;
 
+use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api_client::{Change, EventType, Informer, ObjectKey, is_conflict, is_not_found};
 use api_machinery::{LabelSelector, Quantity};
@@ -102,10 +104,13 @@ impl Controller for Autoscaling {
             return Ok(());
         };
         let mut report = Report::new(scaler.clone(), self.context.now());
-        if let Err(why) = self.scale(key, &scaler, &mut report).await {
+        let started = Instant::now();
+        let scaled = self.scale(key, &scaler, &mut report).await;
+        if let Err(why) = &scaled {
             tracing::debug!(autoscaler = %key, why, "failed to scale");
         }
         self.write(&scaler, report).await;
+        metrics::reconciled(scaled.ok(), started);
         // Whatever came of it: the next look is at the next round, and no sooner.
         self.resyncs.next(key.clone());
         Ok(())
@@ -162,7 +167,7 @@ impl Autoscaling {
         key: &ObjectKey,
         scaler: &Arc<HorizontalPodAutoscaler>,
         report: &mut Report,
-    ) -> Result<(), String> {
+    ) -> Result<Ordering, String> {
         let spec = &scaler.spec;
         let client = &self.context.client;
         let reference = &spec.scale_target_ref;
@@ -184,7 +189,7 @@ impl Autoscaling {
                 let message = "scaling is disabled since the replica count of the target is zero";
                 report.set(ACTIVE, false, "ScalingDisabled", message);
                 report.replicas(current, Some(0), None);
-                return Ok(());
+                return Ok(Ordering::Equal);
             }
             Start::Into(bound, why) => (bound, why.to_owned(), None),
             Start::Measure => {
@@ -208,7 +213,7 @@ impl Autoscaling {
         };
         if desired == current {
             report.replicas(current, Some(current), metrics);
-            return Ok(());
+            return Ok(Ordering::Equal);
         }
         self.rescale(scaler, &mut target, desired, &why, report)
             .await
@@ -217,7 +222,7 @@ impl Autoscaling {
         self.remember(key, |past| past.record(current, desired, behavior, now));
         report.replicas(current, Some(desired), metrics);
         report.rescaled();
-        Ok(())
+        Ok(desired.cmp(&current))
     }
 
     /// Tells the target its number of replicas, and everybody why.
@@ -302,7 +307,11 @@ impl Autoscaling {
         };
         let mut evaluated = Vec::new();
         for metric in spec.metrics.iter().flatten() {
-            evaluated.push(evaluation.of(metric).await);
+            let started = Instant::now();
+            let one = evaluation.of(metric).await;
+            let change = one.as_ref().ok().map(|one| one.replicas.cmp(&current));
+            metrics::computed(&metric.type_, change, started);
+            evaluated.push(one);
         }
         for failure in evaluated.iter().filter_map(|one| one.as_ref().err()) {
             self.event(scaler, failure.reason, &failure.why);

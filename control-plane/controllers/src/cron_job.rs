@@ -306,6 +306,7 @@ impl CronJobController {
         let namespace = cron_job.namespace().to_owned();
         let created = match self.context.client.create(Some(&namespace), &job).await {
             Ok(created) => {
+                crate::metrics::cron_job_started(at, self.context.now());
                 let message = format!("Created job {}", created.name());
                 self.event(cron_job, EventType::Normal, "SuccessfulCreate", message);
                 created

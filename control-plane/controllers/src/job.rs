@@ -10,6 +10,7 @@ mod accounting;
 mod decision;
 mod indexes;
 mod manage;
+mod metrics;
 mod pods;
 mod policy;
 
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{EventType, Informer, ObjectKey, Patch, is_not_found};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
@@ -45,6 +46,15 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let expectations = Arc::new(Expectations::default());
     enqueue_on_change(&jobs, queue);
+    jobs.on_change(|change| {
+        if let Change::Applied {
+            old: Some(old),
+            new,
+        } = change
+        {
+            metrics::status_changed(old, new);
+        }
+    });
     route_pods::<Job>(context, queue, expectations.clone(), selector);
     pods.add_index(TRACKED, |pod| {
         let tracked = pod.has_finalizer(TRACKING);
@@ -168,12 +178,14 @@ impl Controller for JobController {
             // The informer does not show our own last write yet; its arrival brings the key back.
             return Ok(());
         }
+        let mut timer = metrics::SyncTimer::start(&job);
         let satisfied = self.expectations.satisfied(key);
         let mut sync = self.observe(key, &job).await?;
         let conditions_changed = self.act(key, &mut sync, satisfied).await?;
         let ConditionsAndFailure { changed, failure } = conditions_changed;
+        timer.acted(&sync, satisfied);
         self.account(key, sync, changed).await?;
-        failure.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err).inspect(|()| timer.succeeded())
     }
 }
 

@@ -19,6 +19,7 @@ mod error;
 mod garbage_collector;
 mod job;
 mod load_balancer;
+mod metrics;
 mod names;
 mod namespace;
 mod node_ipam;

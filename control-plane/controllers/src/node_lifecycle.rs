@@ -148,6 +148,11 @@ impl Controller for NodeLifecycle {
     }
 }
 
+/// The counter of the node's zone, which is shown from now on.
+fn evictions(node: &Node) -> &'static component_metrics::Counter {
+    crate::metrics::NODE_EVICTIONS.with([taints::zone(node).trim_matches(':')])
+}
+
 impl NodeLifecycle {
     /// Until when the node may be silent, and whether it was ready at the last look.
     fn observe(&self, node: &Arc<Node>) -> (Timestamp, Option<bool>) {
@@ -156,6 +161,7 @@ impl NodeLifecycle {
         let first = health.is_none();
         let was_ready = health.and_then(|h| h.was_ready);
         if first {
+            evictions(node);
             let timer = known.get(node.name()).and_then(|former| former.timer);
             let health = NodeHealth {
                 uid: node.uid().to_owned(),
@@ -243,6 +249,7 @@ impl NodeLifecycle {
         let Some(changed) = with_taints(node, eviction, now) else {
             return Ok(());
         };
+        let evicts = taints::is_evicting(&changed) && !taints::is_evicting(node);
         let patch = Patch::Strategic(json!({
             "metadata": {"resourceVersion": node.metadata.resource_version},
             "spec": {"taints": changed.spec.and_then(|spec| spec.taints)},
@@ -254,6 +261,10 @@ impl NodeLifecycle {
             .await
         {
             Err(status) if !is_not_found(&status) => Err(status.into()),
+            Ok(_) if evicts => {
+                evictions(node).inc();
+                Ok(())
+            }
             _ => Ok(()),
         }
     }

@@ -33,6 +33,7 @@ pub async fn run_all(
     fence: Option<Bytes>,
     shutdown: CancellationToken,
 ) {
+    crate::metrics::register();
     run(ROWS, backend, informers, options, fence, shutdown).await;
 }
 
@@ -111,7 +112,7 @@ async fn run_controller(
         shutdown,
         ..context
     };
-    let queue = Queue::new();
+    let queue = Queue::named(row.name.trim_end_matches("-controller"));
     let controller = (row.start)(&context, &queue);
     let mut workers = JoinSet::new();
     let working = async {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::changes::{is_terminal, node_of};
 use crate::cluster_events::ClusterEvents;
 use crate::framework::{Handle, Task};
+use crate::metrics::{self, Stopwatch};
 use crate::pod_info::PodInfo;
 use crate::profile::DEFAULT_NAME;
 use crate::queue::Waiting;
@@ -57,11 +58,13 @@ impl Shared {
             }
             Ok::<(), String>(())
         };
+        let mut stopwatch = Stopwatch::start(pod);
         // The pod may have gone before its end could be noted.
         let done = match self.still_waits(pod) {
             true => end.run_until_cancelled(run).await,
             false => None,
         };
+        stopwatch.lap("PreBind", done == Some(Ok(())));
         self.ends.lock().remove(&pod.uid);
         done.map_or(Err(None), |done| done.map_err(Some))
     }
@@ -88,13 +91,16 @@ impl Shared {
                 ..ObjectReference::default()
             },
         };
+        let mut stopwatch = Stopwatch::start(pod);
         let response = self
             .handle
             .client
             .post::<Pod>(pod.key.namespace(), &pod.key.name, "binding", &binding)
             .await;
+        stopwatch.lap("Bind", response.is_ok());
         match response {
             Ok(_) => {
+                metrics::scheduled(&waiting);
                 let message = format!("Successfully assigned {} to {node}", pod.key);
                 self.handle_for(pod).recorder.record(
                     &pod.pod,

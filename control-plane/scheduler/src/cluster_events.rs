@@ -39,6 +39,27 @@ impl ClusterEvents {
         self.0 & other.0 != 0
     }
 
+    /// The name of the first of them in metrics.
+    pub fn label(self) -> &'static str {
+        const LABELS: [&str; 11] = [
+            "NodeAdd",
+            "NodeUpdateNodeLabel",
+            "NodeUpdateNodeTaint",
+            "NodeUpdateNodeAllocatable",
+            "AssignedPodDelete",
+            "AssignedPodAdd",
+            "AssignedPodUpdate",
+            "PersistentVolumeClaimUpdate",
+            "NamespaceUpdate",
+            "VolumeAttachmentDelete",
+            "ResourceClaimUpdate",
+        ];
+        LABELS
+            .get(self.0.trailing_zeros() as usize)
+            .copied()
+            .unwrap_or_default()
+    }
+
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }

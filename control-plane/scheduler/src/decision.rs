@@ -7,6 +7,7 @@ use crate::equivalence_cache::{EquivalenceCache, EquivalenceClass};
 use crate::filters::{Diagnosis, Filters, PluginRejection};
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, Rejection, Task};
+use crate::metrics::Stopwatch;
 use crate::node_info::NodeInfo;
 use crate::profile::Profile;
 use crate::ranking;
@@ -44,7 +45,10 @@ pub fn schedule(
             ..Failure::default()
         }));
     }
-    let filters = match Filters::prepare(cycle, profile) {
+    let mut stopwatch = Stopwatch::start(cycle.pod);
+    let filters = Filters::prepare(cycle, profile);
+    stopwatch.lap("PreFilter", filters.is_ok());
+    let filters = match filters {
         Ok(filters) => filters,
         Err(PluginRejection { by, rejection }) => {
             let whole = rejection.reasons.join(", ");
@@ -65,6 +69,7 @@ pub fn schedule(
         None => equivalence_cache.class(cycle.pod, &profile.args),
     };
     let (feasible, examined) = feasible_nodes(cycle, profile, &filters, class, start);
+    stopwatch.lap("Filter", filters.error().is_none());
     if let Some(error) = filters.error() {
         let mut failure = Box::<Failure>::default();
         failure.error.aborted = Some(error.into());
@@ -86,6 +91,7 @@ pub fn schedule(
         return Err(failure);
     }
     let best = ranking::best(cycle, profile, class, &feasible);
+    stopwatch.lap("Score", true);
     // One more, or a cluster that is looked at whole would begin with the same node each time, which wins among equals.
     Ok((best.name.clone(), start.wrapping_add(examined + 1)))
 }
@@ -206,6 +212,7 @@ fn run_post_filters<'a>(
         error: FitError::of(diagnosis, whole),
         ..Failure::default()
     });
+    let mut stopwatch = Stopwatch::start(cycle.pod);
     for row in &profile.post_filters {
         let result = (row.run)(cycle, filters, diagnosis);
         let message = &mut failure.error.post_filter;
@@ -219,5 +226,6 @@ fn run_post_filters<'a>(
             break;
         }
     }
+    stopwatch.lap("PostFilter", failure.task.is_some());
     failure
 }

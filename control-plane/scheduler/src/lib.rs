@@ -29,6 +29,7 @@ mod fit_error;
 mod framework;
 mod images;
 mod indexes;
+mod metrics;
 mod namespaces;
 mod node_info;
 mod plugins;

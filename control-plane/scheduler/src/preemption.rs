@@ -19,6 +19,7 @@ use crate::args::PreemptionArgs;
 use crate::filters::{Diagnosis, Filters};
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, PostFilterResult, Rejection};
+use crate::metrics::{PREEMPTIONS, VICTIMS};
 use crate::node_info::NodeInfo;
 use victims::Candidate;
 
@@ -30,13 +31,15 @@ pub fn run<'a>(
     filters: &Filters<'a>,
     diagnosis: &Diagnosis<'a>,
 ) -> PostFilterResult {
+    PREEMPTIONS.with([]).inc();
     if let Some(why) = not_eligible(cycle, diagnosis) {
         return PostFilterResult {
             message: format!("preemption: {why}"),
             ..PostFilterResult::default()
         };
     }
-    match choose(cycle, filters, diagnosis) {
+    let count = |best: &Candidate<'_>| VICTIMS.with([]).observe(best.victims.len() as f64);
+    match choose(cycle, filters, diagnosis).inspect(count) {
         Ok(best) => PostFilterResult {
             message: String::new(),
             nominated: Some(best.node.name.clone()),

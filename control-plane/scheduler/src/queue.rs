@@ -14,6 +14,7 @@ use api_client::ObjectKey;
 use tokio::time::Instant;
 
 use crate::cluster_events::ClusterEvents;
+use crate::metrics;
 use crate::pod_info::PodInfo;
 
 /// A pod that nothing has woken is tried again after this long all the same.
@@ -54,7 +55,11 @@ pub struct Waiting {
     /// When it came first.
     since: Instant,
     /// How often it has been tried.
-    tries: u32,
+    pub tries: u32,
+    /// When its last try began.
+    pub tried: Instant,
+    /// When it came, or lost its last scheduling gate.
+    pub ungated: Instant,
 }
 
 #[derive(Debug)]
@@ -71,6 +76,16 @@ enum SubQueue {
     },
     /// Has scheduling gates: waits for an update of its own.
     Gated,
+}
+
+impl SubQueue {
+    fn label(&self) -> &'static str {
+        match self {
+            Self::Ready(_) => "active",
+            Self::Woken(_) | Self::Failed(_) => "backoff",
+            Self::Asleep { .. } | Self::Gated => "unschedulable",
+        }
+    }
 }
 
 /// Higher priority first, then older, then earlier in the queue.
@@ -96,17 +111,29 @@ impl Queue {
     pub fn add(&mut self, pod: Arc<PodInfo>, now: Instant) {
         let gates = pod.spec().and_then(|s| s.scheduling_gates.as_ref());
         let is_gated = gates.is_some_and(|gates| !gates.is_empty());
-        let waiting = match self.take(&pod.key) {
+        let known = self.take(&pod.key);
+        let event = match known {
+            Some(_) => "UnschedulablePodUpdate",
+            None => "UnschedulablePodAdd",
+        };
+        let waiting = match known {
+            Some((waiting, SubQueue::Gated)) => Waiting {
+                pod,
+                ungated: now,
+                ..waiting
+            },
             Some((waiting, _)) => Waiting { pod, ..waiting },
             None => Waiting {
                 pod,
                 since: now,
                 tries: 0,
+                tried: now,
+                ungated: now,
             },
         };
         match is_gated {
-            true => self.insert(waiting, SubQueue::Gated),
-            false => self.make_ready(waiting),
+            true => self.insert(waiting, SubQueue::Gated, event),
+            false => self.make_ready(waiting, event),
         }
     }
 
@@ -114,6 +141,18 @@ impl Queue {
     pub fn refresh(&mut self, pod: Arc<PodInfo>) -> bool {
         let entry = self.waiting.get_mut(&pod.key);
         entry.map(|(waiting, _)| waiting.pod = pod).is_some()
+    }
+
+    /// How many pods wait, by upstream's names of its queues.
+    pub fn lengths(&self) -> [(&'static str, usize); 4] {
+        let (ready, timed) = (self.ready.len(), self.timers.len());
+        let asleep = self.asleep.values().map(HashSet::len).sum();
+        [
+            ("active", ready),
+            ("backoff", timed.saturating_sub(asleep)),
+            ("gated", self.waiting.len().saturating_sub(ready + timed)),
+            ("unschedulable", asleep),
+        ]
     }
 
     pub fn remove(&mut self, key: &ObjectKey) {
@@ -127,6 +166,7 @@ impl Queue {
         let key = next.or_else(|| self.early(now))?;
         let (mut waiting, _) = self.take(&key)?;
         waiting.tries += 1;
+        waiting.tried = now;
         Some(waiting)
     }
 
@@ -155,7 +195,8 @@ impl Queue {
             backoff_until: now + self.backoff.after(waiting.tries),
             retry_at: now + MAX_IN_UNSCHEDULABLE_PODS,
         };
-        self.insert(waiting, sub_queue);
+        metrics::attempted(&waiting, "unschedulable");
+        self.insert(waiting, sub_queue, "ScheduleAttemptFailure");
     }
 
     /// The pod was not tried, so no backoff follows; `events` may help.
@@ -166,13 +207,14 @@ impl Queue {
             backoff_until: now,
             retry_at: now + MAX_IN_UNSCHEDULABLE_PODS,
         };
-        self.insert(waiting, sub_queue);
+        self.insert(waiting, sub_queue, "PreEnqueue");
     }
 
     /// The try failed for a reason outside the pod: try again soon.
     pub fn back_off(&mut self, waiting: Waiting, now: Instant) {
         let until = now + self.backoff.after(waiting.tries);
-        self.insert(waiting, SubQueue::Failed(until));
+        metrics::attempted(&waiting, "error");
+        self.insert(waiting, SubQueue::Failed(until), "ScheduleAttemptFailure");
     }
 
     /// Something happened that may help some of the pods that did not fit.
@@ -203,8 +245,8 @@ impl Queue {
             return;
         };
         match backoff_until > now {
-            true => self.insert(waiting, SubQueue::Woken(backoff_until)),
-            false => self.make_ready(waiting),
+            true => self.insert(waiting, SubQueue::Woken(backoff_until), event.label()),
+            false => self.make_ready(waiting, event.label()),
         }
     }
 
@@ -214,19 +256,23 @@ impl Queue {
                 break;
             }
             match self.take(&key) {
-                Some((waiting, _)) => self.make_ready(waiting),
+                Some((waiting, SubQueue::Asleep { .. })) => {
+                    self.make_ready(waiting, "UnschedulableTimeout")
+                }
+                Some((waiting, _)) => self.make_ready(waiting, "BackoffComplete"),
                 None => drop(self.timers.pop_first()),
             }
         }
     }
 
-    fn make_ready(&mut self, waiting: Waiting) {
+    fn make_ready(&mut self, waiting: Waiting, event: &str) {
         self.sequence += 1;
         let order = (Reverse(waiting.pod.priority), waiting.since, self.sequence);
-        self.insert(waiting, SubQueue::Ready(order));
+        self.insert(waiting, SubQueue::Ready(order), event);
     }
 
-    fn insert(&mut self, waiting: Waiting, sub_queue: SubQueue) {
+    fn insert(&mut self, waiting: Waiting, sub_queue: SubQueue, event: &str) {
+        metrics::INCOMING.with([event, sub_queue.label()]).inc();
         let key = waiting.pod.key.clone();
         // A pod is in one sub-queue: `pop` would stop for ever at an entry that was left behind.
         self.take(&key);

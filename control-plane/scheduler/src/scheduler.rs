@@ -97,6 +97,7 @@ async fn run_loop(
         term: shutdown.clone(),
         ends: Mutex::default(),
     });
+    let _metrics = crate::metrics::register(&shared);
     let synced = EventHandlers::start(shared.clone());
     nodes.on_change({
         let shared = shared.clone();

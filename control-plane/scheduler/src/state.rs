@@ -10,6 +10,7 @@ use crate::decision::{Failure, schedule};
 use crate::equivalence_cache::EquivalenceCache;
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, Task};
+use crate::metrics::{self, Stopwatch};
 use crate::plugins::RESERVES;
 use crate::pod_info::PodInfo;
 use crate::profile::{Profile, Profiles};
@@ -64,11 +65,14 @@ impl State {
             cluster: &self.cluster,
             args: &profile.args,
         };
-        let placed = schedule(cycle, &profile, &mut self.equivalence_cache, self.start);
+        let place = || schedule(cycle, &profile, &mut self.equivalence_cache, self.start);
+        let placed = metrics::ALGORITHM.with([]).time(place);
         let reserved = placed.and_then(|(node, next)| {
             self.start = next;
-            let tasks = self.reserve(&profile, &waiting.pod, &node)?;
-            Ok((node, tasks))
+            let mut stopwatch = Stopwatch::start(&waiting.pod);
+            let tasks = self.reserve(&profile, &waiting.pod, &node);
+            stopwatch.lap("Reserve", tasks.is_ok());
+            Ok((node, tasks?))
         });
         Some(match reserved {
             Ok((node, tasks)) => Decision::Bind {

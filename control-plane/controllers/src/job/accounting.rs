@@ -15,7 +15,7 @@ use super::decision::{
 use super::indexes::{self, completion_index};
 use super::manage::awaits_successor;
 use super::pods::is_failed;
-use super::{JobController, Sync, policy, resource_version};
+use super::{JobController, Sync, metrics, policy, resource_version};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, count, nonzero, phase};
 
@@ -173,6 +173,7 @@ impl JobController {
 
     fn announce(&self, job: &Job, verdict: Option<&JobCondition>) {
         let Some(verdict) = verdict else { return };
+        metrics::finished(job, verdict);
         if verdict.type_ == COMPLETE {
             let succeeded = job.status.as_ref().and_then(|s| s.succeeded).unwrap_or(0);
             if completions(job).is_some_and(|wanted| succeeded > wanted) {
