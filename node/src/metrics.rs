@@ -1,4 +1,4 @@
-//! The agent's own metrics, under the names that the kubelet, kube-proxy and Go's API client have for it, so that
+//! The agent's own metrics, under the names that the kubelet and Go's API client have for it, so that
 //! dashboards and alerts for them fit. One registry for the process, as a process has one page of metrics.
 //!
 //! Upstream: `pkg/kubelet/metrics`.
@@ -94,7 +94,6 @@ struct Metrics {
     image_volumes_mounted: Counter,
     image_volume_errors: Counter,
     images_collected: Family<[(&'static str, &'static str); 1], Counter>,
-    proxy: Histogram,
     api: Family<ApiRequest, Counter>,
     api_time: Family<ApiTime, Histogram>,
 }
@@ -120,7 +119,6 @@ impl Metrics {
             image_volumes_mounted: Counter::default(),
             image_volume_errors: Counter::default(),
             images_collected: Family::default(),
-            proxy: short(),
             api: Family::default(),
             api_time: times(),
         };
@@ -170,8 +168,6 @@ impl Metrics {
         self.register_volumes();
         devices::register(&mut self.registry);
         let all = &mut self.registry;
-        let name = "kubeproxy_sync_proxy_rules_duration_seconds";
-        all.register(name, "Time to sync the proxy rules", self.proxy.clone());
         let name = "rest_client_requests";
         all.register(
             name,
@@ -208,7 +204,7 @@ impl Metrics {
     }
 }
 
-/// All of them in Prometheus' text form.
+/// All of them as OpenMetrics.
 pub(crate) fn text() -> String {
     let mut out = String::new();
     // Writing to a string does not fail.
@@ -328,11 +324,6 @@ pub(crate) fn image_volume_mounted(ok: bool) {
 pub(crate) fn image_collected(reason: &'static str) {
     let labels = [("reason", reason)];
     METRICS.images_collected.get_or_create(&labels).inc();
-}
-
-/// The kernel has taken a change of Services.
-pub(crate) fn proxy_synced(took: Duration) {
-    METRICS.proxy.observe(took.as_secs_f64());
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 mod logind;
 mod manager;
+mod metrics;
 mod plan;
 
 use std::collections::BTreeMap;

@@ -1,13 +1,12 @@
 //! What the network needs from the node agent that runs it.
 
 use std::error::Error;
-use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::proxy::HostPort;
 
-/// The agent's container runtime, host ports, Events and metrics.
+/// The agent's container runtime, host ports and Events.
 #[async_trait]
 pub trait NodeAgent: Send + Sync {
     /// Passes the node's podCIDR to the container runtime (CRI's `UpdateRuntimeConfig`).
@@ -23,12 +22,4 @@ pub trait NodeAgent: Send + Sync {
         reason: &'static str,
         message: String,
     );
-
-    /// The agent's metrics in Prometheus' text format.
-    fn metrics(&self) -> String {
-        String::new()
-    }
-
-    /// Records how long a sync of the proxy's rules took.
-    fn observe_proxy_sync(&self, duration: Duration);
 }

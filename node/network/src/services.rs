@@ -7,6 +7,7 @@ mod model;
 mod state;
 
 pub use cache::ServiceCache;
+pub(crate) use cache::Trigger;
 pub(crate) use model::{Endpoint, Key, ServicePort, compact};
 pub use model::{Protocol, ServiceInfo, SliceInfo};
 pub(crate) use state::{Change, ServiceState, Snapshot};

@@ -46,7 +46,6 @@ impl NodeAgent for NoAgent {
     }
     fn set_dns_redirects(&self, _: Vec<HostPort>) {}
     fn record_service_warning(&self, _: &(String, String), _: &'static str, _: String) {}
-    fn observe_proxy_sync(&self, _: std::time::Duration) {}
 }
 
 /// Runs the nftables proxy of the node `a` in the caller's network namespace.

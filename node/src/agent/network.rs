@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
 use node_network::{Config, HostPort, Network, NodeAgent};
 use tokio::sync::watch;
@@ -10,7 +9,6 @@ use tokio::sync::watch;
 use super::Agent;
 use crate::cri::Cri;
 use crate::events::Recorder;
-use crate::metrics;
 use crate::pod::host_ports::HostPorts;
 
 struct Callbacks {
@@ -36,14 +34,6 @@ impl NodeAgent for Callbacks {
         message: String,
     ) {
         self.recorder.service(service, reason, message);
-    }
-
-    fn metrics(&self) -> String {
-        crate::metrics::text()
-    }
-
-    fn observe_proxy_sync(&self, duration: Duration) {
-        metrics::proxy_synced(duration);
     }
 }
 

@@ -5,6 +5,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use component_metrics::Component::Kubelet;
+use component_metrics::CounterVec;
 use health::ClockSteps;
 use kube::Client;
 
@@ -21,6 +23,17 @@ const LAST_TRANSIENT_RETRY: Duration = Duration::from_secs(10);
 /// The part of a certificate's lifetime after which the next one is asked for: 70 to 90 percent, as the kubelet.
 const RENEW_AFTER_PERCENT: std::ops::Range<u32> = 70..90;
 
+static CLIENT_ERRORS: CounterVec<0> = Kubelet.counter(
+    "kubelet_certificate_manager_client_expiration_renew_errors",
+    "Failed renewals of the client certificate",
+    [],
+);
+static SERVING_ERRORS: CounterVec<0> = Kubelet.counter(
+    "kubelet_server_expiration_renew_errors",
+    "Failed renewals of the serving certificate",
+    [],
+);
+
 impl Enrolled {
     /// Asks for the next certificates in time. The files are replaced; whoever reads them again has the new ones. Never returns.
     pub(crate) async fn keep_renewed(self, client: Client) {
@@ -33,6 +46,10 @@ impl Enrolled {
     async fn keep_one(&self, client: &Client, purpose: Purpose, check: &'static str) {
         let fix = "see `kubectl get csr`, and compare this machine's clock with the masters'";
         let check = self.config.health.check(check, fix);
+        let errors = match purpose {
+            Purpose::Client => CLIENT_ERRORS.with([]),
+            Purpose::Serving => SERVING_ERRORS.with([]),
+        };
         let mut retry = FIRST_RETRY;
         loop {
             let due = self.due(purpose, SystemTime::now());
@@ -53,6 +70,7 @@ impl Enrolled {
                     tracing::info!(?purpose, "renewed the node's certificate");
                 }
                 Err(error) => {
+                    errors.inc();
                     check.fail(format_args!("renewal failed: {error}"));
                     if error.is_transient() {
                         longest = LAST_TRANSIENT_RETRY;

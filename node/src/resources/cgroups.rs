@@ -18,7 +18,9 @@ mod tree;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
+use component_metrics::{Component, DEFAULT_BUCKETS, HistogramVec};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Mutex, Notify};
 
@@ -35,6 +37,13 @@ use crate::cpu_manager::CpuManager;
 use crate::kuberuntime::container_runtime::Runtime;
 use crate::node::Machine;
 use crate::pod::spec;
+
+static DURATIONS: HistogramVec<1> = Component::Kubelet.histogram(
+    "kubelet_cgroup_manager_duration_seconds",
+    "Time to create, update or destroy a pod's cgroup",
+    ["operation_type"],
+    &DEFAULT_BUCKETS,
+);
 
 /// Why a limit is not in effect.
 #[derive(Debug, thiserror::Error)]
@@ -164,24 +173,30 @@ impl Cgroups {
     /// Prepares the pod's cgroup for a new sandbox.
     pub(crate) async fn create_pod(&self, pod: &Pod) {
         let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
+        let started = Instant::now();
         self.remove(&cgroup, self.driver.other()).await;
         self.set(pod, self.driver, pod_resources(pod)).await;
+        DURATIONS.with(["create"]).observe_since(started);
     }
 
     /// Sets what the pod as a whole may use.
     pub(crate) async fn limit_pod(&self, pod: &Pod, sum: PodResources) {
         let _writing = self.writing.lock().await;
+        let started = Instant::now();
         self.set(pod, self.driver_of(&Cgroup::of(pod)), sum).await;
+        DURATIONS.with(["update"]).observe_since(started);
     }
 
     /// Removes the pod's cgroup with what is below it, now empty.
     pub(crate) async fn remove_pod(&self, uid: &str) {
         let _writing = self.writing.lock().await;
+        let started = Instant::now();
         for cgroup in Cgroup::candidates(uid) {
             for driver in Driver::ALL {
                 self.remove(&cgroup, driver).await;
             }
         }
+        DURATIONS.with(["destroy"]).observe_since(started);
     }
 
     /// Has the CPU weights of the QoS classes follow the requests of their pods, soon.

@@ -9,16 +9,20 @@ mod probes;
 mod resource;
 mod text;
 
+use std::sync::LazyLock;
+
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use component_metrics::{CONTENT_TYPE, Component, HealthChecks, Page};
+use node_network::cluster_dns_metrics;
+use tokio::runtime::Handle;
 
 use super::{Context, error_response};
-use crate::eviction;
 use crate::node::Machine;
 use crate::stats::Usage;
 
-const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+static HEALTH_CHECKS: LazyLock<HealthChecks> = LazyLock::new(HealthChecks::default);
 
 fn respond(page: Result<String, tonic::Status>) -> Response {
     match page {
@@ -49,10 +53,34 @@ pub(super) async fn probes() -> Response {
     respond(Ok(probes::page()))
 }
 
-/// Handles `GET /metrics`.
-pub(super) async fn metrics(State(context): State<Context>) -> Response {
-    let page = own::page(&context).await;
-    respond(
-        page.map(|page| page + &eviction::metrics::text() + &node_network::cluster_dns_metrics()),
-    )
+/// Handles `GET /metrics/slis`. A scrape counts as a probe.
+pub(super) async fn slis(State(context): State<Context>) -> Response {
+    for (name, problem) in context.shared.config.health.checks() {
+        HEALTH_CHECKS.record(name, "healthz", problem.is_none());
+    }
+    respond(Ok(HEALTH_CHECKS.page().finish()))
+}
+
+/// Handles `GET /metrics`. The parameter `component` chooses those of the proxy or of the DNS, for jobs of their own.
+pub(super) async fn metrics(State(context): State<Context>, uri: Uri) -> Response {
+    let mut pairs = uri.query().unwrap_or_default().split('&');
+    match pairs.find_map(|pair| pair.strip_prefix("component=")) {
+        None => respond(
+            own::page(&context)
+                .await
+                .map(|page| page + &cluster_dns_metrics()),
+        ),
+        Some("kube-proxy") => respond(Ok(with_process(Component::Proxy).finish())),
+        Some("coredns") => respond(Ok(cluster_dns_metrics())),
+        Some(_) => error_response(
+            StatusCode::BAD_REQUEST,
+            "component must be kube-proxy or coredns",
+        ),
+    }
+}
+
+fn with_process(component: Component) -> Page {
+    let mut page = component.page();
+    page.tasks(Handle::current().metrics().num_alive_tasks());
+    page
 }

@@ -33,6 +33,7 @@ pub(super) fn readable() -> Vec<Route<Context>> {
         ("/metrics/resource", get(metrics::resource)),
         ("/metrics/cadvisor", get(metrics::cadvisor)),
         ("/metrics/probes", get(metrics::probes)),
+        ("/metrics/slis", get(metrics::slis)),
     ]
 }
 

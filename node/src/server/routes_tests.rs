@@ -167,6 +167,7 @@ async fn the_read_only_port_only_reads() {
         "/metrics/resource",
         "/metrics/cadvisor",
         "/metrics/probes",
+        "/metrics/slis",
     ];
     assert_eq!(
         open, exposed,

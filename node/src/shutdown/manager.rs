@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::time::timeout;
 
 use super::plan::{self, Plan, UNMOUNT_TIME};
-use super::{Shutdown, logind};
+use super::{Shutdown, logind, metrics};
 use crate::agent::tasks::Tasks;
 use crate::dispatch::Pods;
 use crate::kuberuntime::labels;
@@ -31,6 +31,7 @@ pub(crate) fn start(tasks: &Tasks, shared: &Arc<Shared>, pods: &Arc<Pods>) {
     let Some(plan) = Plan::of(&shared.config.kubelet) else {
         return;
     };
+    metrics::load(&shared.config.data_dir);
     let shutdown = shared.config.shutdown.clone();
     shutdown.pending.send_replace(Some(plan.timeout()));
     let inhibitor = (shutdown.clone(), plan.timeout());
@@ -72,11 +73,13 @@ impl Manager {
             shutdown.becomes(true).await;
             tracing::info!("the machine is shutting down: stopping pods");
             self.event("Shutdown manager detected shutdown event");
+            metrics::started(&self.shared.config.data_dir);
             let stop = async {
                 match timeout(limit, self.stop_pods()).await {
                     Ok(()) => tracing::info!("all pods have stopped for the shutdown"),
                     Err(_) => tracing::warn!("the shutdown goes on, though some pods still run"),
                 }
+                metrics::ended(&self.shared.config.data_dir);
                 shutdown.pending.send_replace(None);
                 std::future::pending::<()>().await;
             };

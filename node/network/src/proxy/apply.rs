@@ -13,7 +13,7 @@ use super::plan::{HealthCheck, Plan};
 use super::service_health::HealthChecks;
 use super::startup::Startup;
 use super::udp::UdpFrontends;
-use super::{ProxyConfig, ProxyInputs};
+use super::{ProxyConfig, ProxyInputs, metrics};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
@@ -64,7 +64,7 @@ pub(crate) async fn run(
         }
         let synced = progress.borrow_and_update().synced();
         let mut wake = synced.then(|| start.listed(Instant::now())).flatten();
-        let begun = Instant::now();
+        let (begun, triggers) = (Instant::now(), inputs.services.take_triggers());
         if let Some(plans) = proxy.plans(&mut inputs, &mut start, synced) {
             inputs.health.changing();
             let mut transactions = None;
@@ -74,7 +74,7 @@ pub(crate) async fn run(
             };
             if report(&inputs.check, round).await {
                 inputs.health.changed();
-                inputs.agent.observe_proxy_sync(begun.elapsed());
+                metrics::synced(begun, triggers);
                 retry = FIRST_RETRY;
             } else {
                 wake = Some(retry);

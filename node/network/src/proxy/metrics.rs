@@ -1,53 +1,71 @@
-//! kube-proxy's metrics port: `/metrics` and `/proxyMode`.
+//! kube-proxy's metrics, and their port: `/metrics` and `/proxyMode`.
 //!
-//! Upstream: `cmd/kube-proxy/app/server.go`.
+//! Upstream: `pkg/proxy/metrics`.
 
-use std::sync::Arc;
+use std::time::Instant;
 
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
+use component_metrics::Component::Proxy;
+use component_metrics::{CONTENT_TYPE, HistogramVec, exponential_buckets};
+use k8s_openapi::jiff::Timestamp;
 
 use super::ProxyMode;
-use crate::agent::NodeAgent;
+use crate::services::Trigger;
+
+/// 0.25 and 0.5, then in steps of 1 to 60, of 5 to 120 and of 30 to 300.
+const PROGRAMMING_SECONDS: [f64; 80] = {
+    let (mut bounds, mut i) = ([0.25; 80], 1);
+    while i < bounds.len() {
+        bounds[i] = match bounds[i - 1] {
+            last @ ..1.0 => last * 2.0,
+            last @ ..60.0 => last + 1.0,
+            last @ ..120.0 => last + 5.0,
+            last => last + 30.0,
+        };
+        i += 1;
+    }
+    bounds
+};
+
+static SYNCS: HistogramVec<0> = Proxy.histogram(
+    "kubeproxy_sync_proxy_rules_duration_seconds",
+    "Time to sync the proxy rules",
+    [],
+    &exponential_buckets::<15>(0.001, 2.0),
+);
+static PROGRAMMING: HistogramVec<1> = Proxy.histogram(
+    "kubeproxy_network_programming_duration_seconds",
+    "Time from the change of a pod or Service until the node's rules show it",
+    ["ip_family"],
+    &PROGRAMMING_SECONDS,
+);
+
+/// The kernel has taken the changes with these triggers.
+pub(super) fn synced(begun: Instant, triggers: Vec<Trigger>) {
+    SYNCS.with([]).observe_since(begun);
+    let now = Timestamp::now();
+    for Trigger { family, at } in triggers {
+        let seconds = now.duration_since(at).as_secs_f64();
+        PROGRAMMING.with([family]).observe(seconds.max(0.0));
+    }
+}
 
 /// The routes of the proxy's metrics port.
-pub(crate) fn router(mode: ProxyMode, agent: Arc<dyn NodeAgent>) -> Router {
+pub(crate) fn router(mode: ProxyMode) -> Router {
     let mode = match mode {
         ProxyMode::Nftables => "nftables",
         ProxyMode::Iptables => "iptables",
     };
-    let metrics = move || {
-        let all = agent.metrics();
-        async move {
-            (
-                [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
-                of_proxy(&all),
-            )
-        }
+    let metrics = || async {
+        (
+            [(header::CONTENT_TYPE, CONTENT_TYPE)],
+            Proxy.page().finish(),
+        )
     };
     Router::new()
         .route("/proxyMode", get(move || async move { mode }))
         .route("/healthz", get(|| async { "ok" }))
         .route("/metrics", get(metrics))
-}
-
-/// The port has no authentication, so it shows none of the agent's other metrics.
-fn of_proxy(all: &str) -> String {
-    let lines = all.split_inclusive('\n').filter(|line| {
-        let mut words = line.split(' ');
-        let name = words.nth(if line.starts_with('#') { 2 } else { 0 });
-        name.is_some_and(|name| name.starts_with("kubeproxy_"))
-    });
-    lines.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn only_metrics_of_the_proxy_are_shown() {
-        let ours = "# TYPE kubeproxy_a gauge\nkubeproxy_a{b=\"c\"} 1\n";
-        let all = format!("# HELP kubelet_a kubeproxy_\nkubelet_a 2\n{ours}# EOF\n");
-        assert_eq!(super::of_proxy(&all), ours);
-    }
 }

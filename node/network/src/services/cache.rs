@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStream, TryStreamExt};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::ApiResource;
 use kube::runtime::watcher::{self, Event};
 use kube::runtime::{WatchStreamExt, watcher as watch_objects};
@@ -19,6 +20,16 @@ use super::state::ServiceState;
 /// With more changed Services than this, all count as changed.
 const MAX_CHANGED: usize = 10_000;
 
+/// Triggers beyond so many are not measured.
+const MAX_TRIGGERS: usize = 1000;
+
+/// When the pod or Service changed for which an EndpointSlice was written.
+#[derive(Debug)]
+pub(crate) struct Trigger {
+    pub(crate) family: &'static str,
+    pub(crate) at: Timestamp,
+}
+
 /// The state of all Services and EndpointSlices, kept up to date.
 #[derive(Debug)]
 pub struct ServiceCache {
@@ -26,6 +37,7 @@ pub struct ServiceCache {
     progress: watch::Sender<Progress>,
     /// The Services that changed since [`Self::take_changed`]; `None` if any may have.
     changed: Mutex<Option<BTreeSet<Key>>>,
+    triggers: Mutex<Vec<Trigger>>,
 }
 
 /// How far the cache is.
@@ -66,6 +78,7 @@ impl ServiceCache {
             state: RwLock::default(),
             progress: watch::Sender::new(Progress::default()),
             changed: Mutex::default(),
+            triggers: Mutex::default(),
         }
     }
 
@@ -85,6 +98,11 @@ impl ServiceCache {
     /// The Services that changed, or whose slices did, since the last call; `None` if any may have. For one reader: the proxy.
     pub(crate) fn take_changed(&self) -> Option<BTreeSet<Key>> {
         self.changed.lock().replace(BTreeSet::new())
+    }
+
+    /// The triggers of the changes since the last call.
+    pub(crate) fn take_triggers(&self) -> Vec<Trigger> {
+        std::mem::take(&mut self.triggers.lock())
     }
 
     /// Changes one object, and notes its Service: a slice may leave one for another.
@@ -135,6 +153,9 @@ trait Watched: Send {
     /// The Service that an object belongs to.
     fn service(state: &ServiceState, key: &Key) -> Option<Key>;
     fn listed(progress: &mut Progress);
+    fn trigger(_: &Self::Object) -> Option<Trigger> {
+        None
+    }
 }
 
 struct Services;
@@ -184,6 +205,16 @@ impl Watched for Slices {
             object.metadata.name.clone()?,
         ))
     }
+    fn trigger(slice: &EndpointSlice) -> Option<Trigger> {
+        let annotations = slice.metadata.annotations.as_ref()?;
+        let at = annotations.get("endpoints.kubernetes.io/last-change-trigger-time")?;
+        Some(Trigger {
+            family: ["IPv4", "IPv6"]
+                .into_iter()
+                .find(|family| *family == slice.address_type)?,
+            at: at.parse().ok()?,
+        })
+    }
     fn info_key(info: &SliceInfo) -> Key {
         info.key.clone()
     }
@@ -228,7 +259,12 @@ async fn watch_resource<F: Watched>(
             }
             Ok(Event::Apply(object)) => {
                 let apply = |state: &mut _, _: &_| apply::<F>(state, &object);
-                (cache.update::<F>(&object, apply), false)
+                let changed = cache.update::<F>(&object, apply);
+                let mut triggers = cache.triggers.lock();
+                if changed && triggers.len() < MAX_TRIGGERS {
+                    triggers.extend(F::trigger(&object));
+                }
+                (changed, false)
             }
             Ok(Event::Delete(object)) => (cache.update::<F>(&object, F::delete), false),
             Err(error) => {

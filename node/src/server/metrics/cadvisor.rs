@@ -5,10 +5,11 @@
 
 use std::path::Path;
 
+use component_metrics::{Kind, Page};
 use jiff::Timestamp;
 use k8s_openapi::jiff;
 
-use super::text::{Kind, Labels, Text, count, seconds};
+use super::text::{Labels, count, seconds};
 use crate::images::PAUSE_IMAGE;
 use crate::node::Machine;
 use crate::stats::group::{CpuStats, Disk, Group, Memory};
@@ -188,7 +189,7 @@ const FAMILIES: &[Row] = &[
 pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String {
     let now = Timestamp::now();
     let cgroups = cgroups(usage, data_dir);
-    let mut text = Text::default();
+    let mut text = Page::default();
     for (name, kind, help, values) in FAMILIES {
         text.family(name, *kind, help);
         for info in &cgroups {
@@ -226,7 +227,7 @@ pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String 
     text.finish()
 }
 
-fn machine_metrics(text: &mut Text, machine: &Machine) {
+fn machine_metrics(text: &mut Page, machine: &Machine) {
     let labels = [
         ("boot_id", machine.boot_id.as_str()),
         ("machine_id", &machine.machine_id),

@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use component_metrics::{Kind, Page};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1;
 
-use super::text::{Kind, Text, count};
+use super::text::count;
 use crate::pod::spec;
 use crate::server::Context;
 use crate::volumes::{Amount, Usage};
@@ -51,7 +52,7 @@ fn amount(amount: Option<Amount>, part: fn(Amount) -> i64) -> Option<f64> {
 }
 
 /// Writes them for all claims of these pods, each once.
-pub(super) async fn write(text: &mut Text, context: &Context, pods: &[Arc<v1::Pod>]) {
+pub(super) async fn write(text: &mut Page, context: &Context, pods: &[Arc<v1::Pod>]) {
     let volumes = &context.shared.volumes;
     let published = pods.iter().map(|pod| volumes.published(spec::uid(pod)));
     let mut seen = BTreeSet::new();

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use component_metrics::{Component, Kind, Page};
 use k8s_openapi::api::core::v1;
-use nix::unistd::{SysconfVar, sysconf};
 
 use super::claims;
-use super::text::{Kind, Text, count};
+use super::text::count;
 use crate::config::Identity;
 use crate::pod::spec;
 use crate::server::Context;
@@ -20,7 +20,7 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     let (containers, sandboxes) =
         tokio::try_join!(cri.list_containers(&[]), cri.list_sandboxes(&[]))?;
     let pods = context.pods.list();
-    let mut text = Text::default();
+    let mut text = super::with_process(Component::Kubelet);
     let mut one = |name: &str, help: &str, labels: &[(&str, &str)], value: f64| {
         text.family(name, Gauge, help);
         text.series(name, labels, value, None);
@@ -73,11 +73,12 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     managed_volumes(&mut text, context, &pods);
     claims::write(&mut text, context, &pods).await;
     denied_packets(&mut text, context).await;
-    process(&mut text);
-    Ok(text.finish() + &metrics::text())
+    Component::Proxy.write(&mut text);
+    text.open_metrics(&metrics::text());
+    Ok(text.finish())
 }
 
-async fn denied_packets(text: &mut Text, context: &Context) {
+async fn denied_packets(text: &mut Page, context: &Context) {
     let name = "xebec_network_policy_denied_packets_total";
     let help = "Packets dropped for pods that a NetworkPolicy isolates";
     text.family(name, Counter, help);
@@ -93,7 +94,7 @@ async fn denied_packets(text: &mut Text, context: &Context) {
 }
 
 /// How long a certificate is still good: alerts watch it.
-fn certificate(text: &mut Text, of: &str, identity: &Identity) {
+fn certificate(text: &mut Page, of: &str, identity: &Identity) {
     if let Some(seconds) = tls::seconds_left(&identity.cert) {
         let name = format!("kubelet_certificate_manager_{of}_ttl_seconds");
         text.family(&name, Gauge, "Seconds until the certificate expires");
@@ -102,7 +103,7 @@ fn certificate(text: &mut Text, of: &str, identity: &Identity) {
 }
 
 /// Volumes that pods ask for, and those that are there.
-fn managed_volumes(text: &mut Text, context: &Context, pods: &[std::sync::Arc<v1::Pod>]) {
+fn managed_volumes(text: &mut Page, context: &Context, pods: &[std::sync::Arc<v1::Pod>]) {
     let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for pod in pods {
         let directory = context
@@ -140,68 +141,5 @@ fn managed_volumes(text: &mut Text, context: &Context, pods: &[std::sync::Arc<v1
             count(value),
             None,
         );
-    }
-}
-
-/// The process, as every client library of Prometheus shows it.
-fn process(text: &mut Text) {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let stat = read("/proc/self/stat");
-    // The name in parentheses may hold anything; the third field follows.
-    let fields: Vec<&str> = stat
-        .rsplit_once(") ")
-        .map_or_else(Vec::new, |(_, rest)| rest.split(' ').collect());
-    let field = |number: usize| -> f64 {
-        let found = fields.get(number - 3).and_then(|f| f.parse().ok());
-        found.unwrap_or(0.0)
-    };
-    // Times are in hundredths of a second, memory in pages.
-    let boot = crate::stats::host::boot_time().map_or(0, |at| at.as_second());
-    let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    let limits = read("/proc/self/limits");
-    let limit = limits
-        .lines()
-        .find_map(|l| l.strip_prefix("Max open files"));
-    let limit = limit.and_then(|l| l.split_whitespace().next()?.parse().ok());
-    let page_bytes = sysconf(SysconfVar::PAGE_SIZE)
-        .ok()
-        .flatten()
-        .unwrap_or(4096);
-    let start = count(boot.unsigned_abs()) + field(22) / 100.0;
-    for (name, kind, help, value) in [
-        (
-            "process_cpu_seconds_total",
-            Counter,
-            "CPU time of the process",
-            (field(14) + field(15)) / 100.0,
-        ),
-        (
-            "process_start_time_seconds",
-            Gauge,
-            "Start of the process since 1970",
-            start,
-        ),
-        (
-            "process_virtual_memory_bytes",
-            Gauge,
-            "Virtual memory of the process",
-            field(23),
-        ),
-        (
-            "process_resident_memory_bytes",
-            Gauge,
-            "Resident memory of the process",
-            field(24) * count(page_bytes.unsigned_abs()),
-        ),
-        ("process_open_fds", Gauge, "Open files", count(files as u64)),
-        (
-            "process_max_fds",
-            Gauge,
-            "Most files that may be open",
-            limit.unwrap_or(0.0),
-        ),
-    ] {
-        text.family(name, kind, help);
-        text.series(name, &[], value, None);
     }
 }

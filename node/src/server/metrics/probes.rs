@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::text::{Kind, Text, count};
+use component_metrics::{Kind, Page};
+
+use super::text::count;
 use crate::probes::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
 /// The whole page.
@@ -11,7 +13,7 @@ pub(super) fn page() -> String {
 }
 
 fn text_of(counts: &[ProbeCounts]) -> String {
-    let mut text = Text::default();
+    let mut text = Page::default();
     let name = "prober_probe_total";
     let help = "[BETA] Cumulative number of a liveness, readiness or startup probe for a container by result.";
     text.family(name, Kind::Counter, help);
@@ -38,7 +40,7 @@ fn text_of(counts: &[ProbeCounts]) -> String {
 }
 
 /// Of the pods of one name together: this family has no label for their uid.
-fn durations(text: &mut Text, counts: &[ProbeCounts]) {
+fn durations(text: &mut Page, counts: &[ProbeCounts]) {
     let mut all: BTreeMap<[&str; 4], Durations> = BTreeMap::new();
     for probe in counts.iter().filter(|probe| probe.times.count > 0) {
         let (container, namespace) = (probe.container.as_str(), probe.namespace.as_str());

@@ -2,10 +2,11 @@
 //!
 //! Upstream: `pkg/kubelet/metrics/collectors/resource_metrics.go`.
 
+use component_metrics::{Kind, Page};
 use jiff::Timestamp;
 use k8s_openapi::jiff;
 
-use super::text::{Kind, Text, count, seconds};
+use super::text::{count, seconds};
 use crate::stats::group::Memory;
 use crate::stats::host::HostMemory;
 use crate::stats::{Container, Pod, Usage};
@@ -50,7 +51,7 @@ const CONTAINERS: [(&str, Kind, &str, Sampler); 4] = [
 
 /// The whole page.
 pub(super) fn page(usage: &Usage) -> String {
-    let mut text = Text::default();
+    let mut text = Page::default();
     let at = Some(Timestamp::now().as_millisecond());
     let memory = HostMemory::read();
     for (name, kind, help, value) in [
@@ -85,7 +86,7 @@ pub(super) fn page(usage: &Usage) -> String {
     text.finish()
 }
 
-fn containers(text: &mut Text, usage: &Usage, at: Option<i64>) {
+fn containers(text: &mut Page, usage: &Usage, at: Option<i64>) {
     let all = usage.pods.iter().flat_map(|pod| {
         pod.containers.iter().map(move |container| ContainerUsage {
             pod,
@@ -112,7 +113,7 @@ fn containers(text: &mut Text, usage: &Usage, at: Option<i64>) {
     }
 }
 
-fn pods(text: &mut Text, usage: &Usage, at: Option<i64>) {
+fn pods(text: &mut Page, usage: &Usage, at: Option<i64>) {
     let time = |pod: &Pod| pod.group.cpu_time().map(seconds);
     let memory = |pod: &Pod| pod.group.memory().map(|m| count(m.working_set));
     type Value<'a> = &'a dyn Fn(&Pod) -> Option<f64>;

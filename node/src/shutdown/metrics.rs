@@ -1,0 +1,53 @@
+//! When the last graceful shutdown began and ended. A file keeps both times, because they are scraped after the boot.
+//!
+//! Upstream: `pkg/kubelet/nodeshutdown/storage.go`.
+
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use component_metrics::Component::Kubelet;
+use component_metrics::GaugeVec;
+
+/// Both times, as a JSON array.
+const FILE: &str = "graceful-shutdown.json";
+
+static START: GaugeVec<0> = Kubelet.gauge(
+    "kubelet_graceful_shutdown_start_time_seconds",
+    "Start of the last graceful shutdown since 1970",
+    [],
+);
+static END: GaugeVec<0> = Kubelet.gauge(
+    "kubelet_graceful_shutdown_end_time_seconds",
+    "End of the last graceful shutdown since 1970; 0 if it did not end",
+    [],
+);
+
+pub(super) fn load(data_dir: &Path) {
+    let saved = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
+    show(serde_json::from_slice(&saved).unwrap_or_default());
+}
+
+pub(super) fn started(data_dir: &Path) {
+    save(data_dir, [now(), 0.0]);
+}
+
+pub(super) fn ended(data_dir: &Path) {
+    save(data_dir, [START.with([]).get(), now()]);
+}
+
+fn now() -> f64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as f64
+}
+
+fn show([start, end]: [f64; 2]) {
+    START.with([]).set(start);
+    END.with([]).set(end);
+}
+
+/// Without a sync, which would take time from the pods. A torn file reads as no shutdown.
+fn save(data_dir: &Path, times: [f64; 2]) {
+    show(times);
+    if let Err(error) = std::fs::write(data_dir.join(FILE), format!("{times:?}")) {
+        tracing::warn!(%error, "failed to save the times of the graceful shutdown");
+    }
+}
