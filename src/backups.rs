@@ -2,6 +2,7 @@
 
 mod file;
 mod folder;
+mod metrics;
 
 use std::path::Path;
 use std::time::Duration;
@@ -74,6 +75,7 @@ pub fn schedule(
 async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Sender<Report>) {
     let last_good = aside(&folder, Folder::last_good).await.unwrap_or_default();
     report.send_modify(|report| report.last_good = last_good);
+    let _metrics = metrics::show(report.subscribe(), schedule.clone());
     // One that was missed while the master was down is due at once.
     let mut next = schedule.after(last_good.unwrap_or(Timestamp::MAX).min(Timestamp::now()));
     while let Some(mut due) = next {

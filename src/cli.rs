@@ -11,6 +11,7 @@ mod feature_gates;
 pub mod install;
 mod known_flags;
 pub mod kubelet;
+pub mod metrics;
 pub mod network;
 pub mod node_agent;
 pub mod node_loss;
@@ -238,6 +239,8 @@ pub struct ServerArgs {
     pub audit: audit::AuditArgs,
     #[command(flatten, next_help_heading = "Snapshots")]
     pub snapshots: snapshot::ScheduleArgs,
+    #[command(flatten, next_help_heading = "Metrics")]
+    pub metrics: metrics::MetricsArgs,
     #[command(flatten, next_help_heading = "Lost nodes")]
     pub node_loss: node_loss::NodeLossArgs,
     #[command(flatten, next_help_heading = "Autoscaling")]

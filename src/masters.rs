@@ -18,6 +18,7 @@ mod fencing;
 mod heartbeat;
 mod join;
 mod member;
+pub mod metrics;
 mod node_name;
 mod rejoin;
 mod reset;

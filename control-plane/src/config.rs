@@ -18,6 +18,8 @@ pub struct ControlPlaneConfig {
     pub directory: PathBuf,
     /// Where the API listens; port 0 takes a free one.
     pub listen: SocketAddr,
+    /// Further ports at the same address, for metrics.
+    pub component_ports: Vec<(api_server::ComponentPort, u16)>,
     /// The address that others reach this master at.
     pub advertise_address: IpAddr,
     /// The name of this machine's node, for its certificates.

@@ -28,6 +28,7 @@ use crate::endpoints::LivingMasters;
 use crate::leader::{Leader, Leadership};
 use crate::network_policies::{self, NetworkPolicies};
 use crate::rotation::{self, Rotation};
+use crate::scrape_targets::ScrapeTargets;
 use crate::{api_services, kubeadm, local_storage, own_node, published_settings};
 
 /// The wait before the first objects are tried again.
@@ -220,6 +221,14 @@ impl ControlPlane {
         self.api.backend()
     }
 
+    /// What keeps the addresses at which Prometheus finds the masters.
+    pub fn scrape_targets(&self) -> ScrapeTargets {
+        ScrapeTargets {
+            client: Client::new(self.api.backend(), superuser()),
+            reader: self.api.reader(),
+        }
+    }
+
     /// To be called when a node runs on this machine: the API then reaches pods over the machine's own network.
     pub fn join_pod_network(&self) {
         self.api.join_pod_network();
@@ -330,7 +339,12 @@ async fn start_api(
         health: config.health.clone(),
         security: Box::new(|inside| security.build(inside)),
     };
-    Ok(ApiServer::start(api_config, store).await?)
+    let api = ApiServer::start(api_config, store).await?;
+    for &(whose, port) in &config.component_ports {
+        let address = SocketAddr::new(config.listen.ip(), port);
+        api.serve_component(whose, address, pki.server_tls_config()?);
+    }
+    Ok(api)
 }
 
 fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {

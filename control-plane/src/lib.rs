@@ -15,6 +15,7 @@ mod network_policies;
 mod own_node;
 mod published_settings;
 mod rotation;
+mod scrape_targets;
 
 pub use api_machinery::Schedule;
 pub use config::ControlPlaneConfig;
@@ -23,3 +24,4 @@ pub use controllers::{AutoscalingOptions, ControllerList};
 pub use endpoints::LivingMasters;
 pub use leader::Leadership;
 pub use scheduler::Configuration as SchedulerConfiguration;
+pub use scrape_targets::ScrapeTargets;

@@ -239,8 +239,9 @@ async fn start(
 ) -> Result<Running> {
     let (store, pki, tls) = (opened.store, opened.pki, opened.tls);
     notify_of_reset(args, identified, &store, &tls, lifetime);
+    let front = Front::new(store.clone(), Options::default(), lifetime.shutdown.clone());
     if args.store_client_port != 0 {
-        serve_store(args, identified, &store, tls, lifetime).await?;
+        serve_store(args, identified, front.clone(), tls, lifetime).await?;
     }
     let health = &identified.health;
     monitor_disk(&store, server, health, lifetime);
@@ -272,7 +273,7 @@ async fn start(
         pki.clone(),
         Arc::new(embedded),
         leadership(&store),
-        living,
+        living.clone(),
         vec![Arc::new(extension), Arc::new(certificates)],
     )
     .await?;
@@ -292,6 +293,7 @@ async fn start(
         }
     };
     masters::warn_about_two(&store);
+    show_metrics(&store, front, living, &control_plane, identified, lifetime);
     // Not before the store holds the cluster's keys.
     if let Some(saving) = saving {
         let saving = stop.clone().run_until_cancelled_owned(saving);
@@ -305,6 +307,28 @@ async fn start(
         api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })
+}
+
+fn show_metrics(
+    store: &Store,
+    front: Front,
+    living: control_plane::LivingMasters,
+    control_plane: &ControlPlane,
+    identified: &Identified,
+    lifetime: &Lifetime,
+) {
+    let metrics = masters::metrics::Metrics {
+        store: store.clone(),
+        front,
+        living,
+        address: identified.advertise_address,
+    };
+    let targets = control_plane.scrape_targets();
+    let run = move || metrics.clone().run(targets.clone());
+    let check = identified.health.check("metrics", TASK_FIX);
+    lifetime
+        .tasks
+        .spawn(check.keep_running(lifetime.shutdown.clone(), run));
 }
 
 fn notify_of_reset(
@@ -403,7 +427,7 @@ async fn catch_up_on_keys(store: &Store, server: &Path, pki: &Pki) -> Result<()>
 async fn serve_store(
     args: &ServerArgs,
     identified: &Identified,
-    store: &Store,
+    front: Front,
     tls: StoreTls,
     lifetime: &Lifetime,
 ) -> Result<()> {
@@ -414,7 +438,6 @@ async fn serve_store(
             "cannot listen on {address} for clients of the store: choose another --store-client-port, or 0 to disable it"
         )
     })?;
-    let front = Front::new(store.clone(), Options::default(), lifetime.shutdown.clone());
     let mut first = Some(listener);
     let serve = move || {
         let (first, front, tls) = (first.take(), front.clone(), tls.server.clone());
@@ -460,6 +483,7 @@ fn control_plane_config(
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
         listen: address::listen(args, identified.advertise_address),
+        component_ports: args.metrics.ports(),
         advertise_address: identified.advertise_address,
         node_name: identified.node_name.clone(),
         settings: settings.clone(),

@@ -52,7 +52,14 @@ pub fn check(role: &Role) -> Vec<PreflightFailure> {
             fix,
         ))
     };
-    of(role).into_iter().filter_map(lack).collect()
+    let mut found: Vec<_> = of(role).into_iter().filter_map(lack).collect();
+    // A master runs without these.
+    if let Role::Server(args) = role {
+        let ports = args.metrics.ports().into_iter();
+        let taken = ports.filter_map(|(whose, port)| lack((whose.flag(), args.bind_address, port)));
+        found.extend(taken.map(|failure| PreflightFailure::warning(failure.what, failure.fix)));
+    }
+    found
 }
 
 /// Whether a process has a socket on this local port.

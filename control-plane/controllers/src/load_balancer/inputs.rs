@@ -13,11 +13,13 @@ use crate::support::{Meta, is_ready_node};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// SSH, the store, and the tunnels between nodes.
-const RESERVED_PORTS: [(&str, i32); 5] = [
+/// SSH, the store, metrics, and the tunnels between nodes.
+const RESERVED_PORTS: [(&str, i32); 7] = [
     ("TCP", 22),
     ("TCP", 2379),
     ("TCP", 2380),
+    ("TCP", 10257),
+    ("TCP", 10259),
     ("UDP", 8472),
     ("UDP", 51820),
 ];

@@ -53,7 +53,7 @@ async fn healthz(shared: Arc<Shared>) -> TaskResult {
 }
 
 async fn metrics(shared: Arc<Shared>) -> TaskResult {
-    let (network, config) = (&shared.network, &shared.network.config);
+    let config = &shared.network.config;
     if let Some(address) = config.proxy_metrics_address {
         let router = proxy::metrics_router(config.proxy_mode);
         let listener = connections::bind_with_retry(address, "the service proxy's metrics").await;

@@ -1,0 +1,78 @@
+//! The Endpoints of the Service `kube-system/xebec-masters`, where a user has created it: all masters, also those that are down.
+//!
+//! No pod stands for a master, and `default/kubernetes` drops one that dies, so that Prometheus would not miss it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api_client::{Client, ObjectReader, Patch};
+use api_machinery::Status;
+use k8s_openapi::api::core::v1::Endpoints;
+use serde_json::{Value, json};
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "xebec-masters";
+
+/// See the module.
+#[derive(Clone)]
+pub struct ScrapeTargets {
+    pub(crate) client: Client,
+    pub(crate) reader: Arc<dyn ObjectReader>,
+}
+
+impl ScrapeTargets {
+    /// Makes no request unless something differs.
+    ///
+    /// # Errors
+    /// What the rejected write says.
+    pub async fn sync(&self, masters: impl FnOnce() -> Vec<IpAddr>) -> Result<(), Status> {
+        let get = |plural| self.reader.get("", plural, NAMESPACE, NAME);
+        let is_ours = |service: &Arc<Value>| {
+            service["spec"]["selector"].is_null()
+                && service["metadata"]["deletionTimestamp"].is_null()
+        };
+        let Some(service) = get("services").filter(is_ours) else {
+            return Ok(());
+        };
+        let wanted = endpoints(&service, masters());
+        let same = |held: &Value, path| {
+            held.pointer(path) == wanted.pointer(path).filter(|part| !part.is_null())
+        };
+        match get("endpoints") {
+            Some(held) if same(&held, "/subsets") && same(&held, "/metadata/ownerReferences") => {
+                Ok(())
+            }
+            Some(_) => {
+                let patch = Patch::Merge(wanted);
+                self.client
+                    .patch::<Endpoints>(Some(NAMESPACE), NAME, "", &patch)
+                    .await
+                    .map(drop)
+            }
+            None => {
+                let new: Endpoints =
+                    serde_json::from_value(wanted).map_err(Status::internal_error)?;
+                self.client.create(Some(NAMESPACE), &new).await.map(drop)
+            }
+        }
+    }
+}
+
+fn endpoints(service: &Value, mut masters: Vec<IpAddr>) -> Value {
+    // Endpoints may not have such addresses.
+    masters.retain(|address| !address.is_loopback());
+    masters.sort();
+    masters.dedup();
+    let addresses: Vec<_> = masters.iter().map(|ip| json!({"ip": ip})).collect();
+    let ports = service["spec"]["ports"].as_array().into_iter().flatten();
+    let ports = ports.filter(|port| port["name"].is_string());
+    let ports: Vec<_> = ports
+        .map(|port| json!({"name": port["name"], "port": port["port"], "protocol": "TCP"}))
+        .collect();
+    let has_targets = !addresses.is_empty() && !ports.is_empty();
+    let owner = json!({"apiVersion": "v1", "kind": "Service", "name": NAME, "uid": service["metadata"]["uid"]});
+    json!({
+        "metadata": {"name": NAME, "ownerReferences": [owner]},
+        "subsets": has_targets.then(|| json!([{"addresses": addresses, "ports": ports}])),
+    })
+}
