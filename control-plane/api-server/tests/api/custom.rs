@@ -457,3 +457,23 @@ async fn a_scale_of_another_namespace_is_refused() {
     scale["metadata"]["namespace"] = "kube-system".into();
     assert_eq!(refused(server.put(&path, &scale).await).0, 400);
 }
+
+#[tokio::test]
+async fn a_custom_resource_named_events_does_not_expire() {
+    let server = start().await;
+    let mut crd = gadgets();
+    crd["metadata"]["name"] = "events.example.com".into();
+    crd["spec"]["names"]["plural"] = "events".into();
+    define(&server, &crd).await;
+    let path = GADGETS.replace("gadgets", "events");
+    until(&server, &path, Result::is_ok).await;
+    server
+        .post(&path, &gadget("a", json!({})))
+        .await
+        .expect("created");
+    let stored = server
+        .store
+        .get(b"/registry/example.com/events/default/a")
+        .await;
+    assert_eq!(stored.expect("read").0.expect("stored").lease, 0);
+}

@@ -247,3 +247,116 @@ async fn a_configuration_cannot_replace_a_list_that_is_one_value() {
         "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: .spec.containers[0].args",
     );
 }
+
+/// A value without what differs from run to run. Managers are sorted by time and name: those here write in the order of their names.
+fn repeatable(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(repeatable),
+        Value::Object(members) => {
+            for (name, value) in members {
+                let varies = matches!(&**name, "uid" | "resourceVersion")
+                    || name.to_lowercase().contains("time");
+                if varies {
+                    *value = Value::Null
+                } else {
+                    repeatable(value)
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The responses to every kind of write of a pod.
+async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
+    const STRATEGIC: &str = "application/strategic-merge-patch+json";
+    let mut new = pod("p");
+    new["spec"]["automountServiceAccountToken"] = false.into();
+    let labels = |labels| json!({"metadata": {"labels": labels}});
+    let status = |ready| json!({"status": {"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": ready}]}});
+    let other = json!([{"manager": "a", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {}}}]);
+    let (mut last, mut responses) = (Value::Null, Vec::new());
+    for (verb, path, media, mut body) in [
+        (Verb::Post, "?fieldManager=a", JSON, new),
+        (
+            Verb::Post,
+            "/p/binding",
+            JSON,
+            json!({"metadata": {"name": "p"}, "target": {"name": "n"}}),
+        ),
+        (
+            Verb::Patch,
+            "/p?fieldManager=b",
+            MERGE,
+            labels(json!({"x": "1", "y": "1"})),
+        ),
+        (
+            Verb::Patch,
+            "/p?fieldManager=c",
+            MERGE,
+            labels(json!({"x": "2", "y": null})),
+        ),
+        (
+            Verb::Patch,
+            "/p/status?fieldManager=d",
+            STRATEGIC,
+            status("False"),
+        ),
+        (
+            Verb::Patch,
+            "/p/status?fieldManager=d",
+            STRATEGIC,
+            status("True"),
+        ),
+        (
+            Verb::Patch,
+            "/p/status?fieldManager=e",
+            MERGE,
+            json!({"spec": {"hostname": "h"}}),
+        ),
+        (Verb::Put, "/p/status?fieldManager=e", JSON, status("False")),
+        (
+            Verb::Put,
+            "/p?fieldManager=f",
+            JSON,
+            labels(json!({"z": "1"})),
+        ),
+        (Verb::Put, "/p?fieldManager=g", JSON, json!({})),
+        (
+            Verb::Put,
+            "/p?fieldManager=g",
+            JSON,
+            json!({"metadata": {"managedFields": other}}),
+        ),
+        (Verb::Delete, "/p", JSON, json!({})),
+        (Verb::Delete, "/p", JSON, json!({"gracePeriodSeconds": 0})),
+    ] {
+        if verb == Verb::Put {
+            body = api_machinery::apply_merge_patch(&last, &body);
+        }
+        let path = format!("/api/v1/namespaces/default/pods{path}");
+        let mut response = cluster.ask(verb, &path, media, &body).await.expect(&path);
+        let wrote = response["metadata"]["resourceVersion"] != last["metadata"]["resourceVersion"];
+        last = response.clone();
+        repeatable(&mut response);
+        responses.push(format!("{path} {wrote} {response}"));
+    }
+    responses
+}
+
+#[tokio::test]
+async fn writes_are_the_same_whether_or_not_a_policy_reads_their_managed_fields() {
+    let cluster = Cluster::start().await;
+    let unparsed = life_of_a_pod(&cluster).await;
+    let spec = json!({
+        "matchConstraints": constraints("", "pods/*"),
+        "validations": [
+            {"expression": "object == null || object.kind != 'Pod' || size(object.metadata.managedFields) > 0"},
+            {"expression": "oldObject == null || size(oldObject.metadata.managedFields) > 0"},
+        ],
+    });
+    enforce(&cluster, "validating", "owners", spec, json!({})).await;
+    for (parsed, unparsed) in life_of_a_pod(&cluster).await.iter().zip(&unparsed) {
+        assert_eq!(parsed, unparsed);
+    }
+}
