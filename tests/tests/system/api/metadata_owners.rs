@@ -407,6 +407,7 @@ const MARKS: &[(&str, End)] = &[
         "xebec.io/network-probes",
         By("node/network/src/routes/publish.rs"),
     ),
+    ("xebec.io/addon", By("control-plane/addons/src/objects.rs")),
     ("xebec.io/config.file", NoMark),
     ("xebec.io/devices", NoMark),
     ("xebec.io/node-key", WithObject),

@@ -1,0 +1,191 @@
+//! What the cluster knows about one file, and how a master's copy of the file changes that. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::Masters;
+use crate::folder::File;
+use crate::objects::ObjectId;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Addon {
+    /// Its path in the folder.
+    pub file: String,
+    /// By the names of the masters that have the file.
+    pub sources: BTreeMap<String, Source>,
+    /// Of the manifest in effect. Both are empty when the last master has deleted the file.
+    pub digest: String,
+    #[serde(skip)]
+    pub manifest: Bytes,
+    /// Objects that may have been applied, and were not pruned since.
+    pub inventory: BTreeSet<ObjectId>,
+    /// Of its Secret; empty before that exists.
+    #[serde(skip)]
+    pub resource_version: String,
+}
+
+/// One master's copy of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Source {
+    /// The id of its folder.
+    folder: String,
+    /// When it could last be read.
+    digest: String,
+    error: Option<String>,
+    skipped: bool,
+}
+
+impl Addon {
+    /// Records what `master` has in its folder. The last edit wins; a copy that merely differs changes nothing.
+    pub fn observe(&mut self, master: &str, folder: &str, file: Option<&File>, masters: &Masters) {
+        if file == Some(&File::Changing) {
+            return;
+        }
+        self.sources
+            .retain(|name, _| name == master || masters.contains(name));
+        let before = self
+            .sources
+            .remove(master)
+            .filter(|source| source.folder == folder);
+        let Some(file) = file else {
+            if before.is_some() && self.sources.is_empty() {
+                (self.digest, self.manifest) = Default::default();
+                if before.is_some_and(|source| source.skipped) {
+                    self.inventory.clear();
+                }
+            }
+            return;
+        };
+        let mut source = Source {
+            folder: folder.to_owned(),
+            digest: before.unwrap_or_default().digest,
+            ..Source::default()
+        };
+        match file {
+            File::Read(manifest) => {
+                let is_edit = !source.digest.is_empty() && source.digest != manifest.digest;
+                if manifest.digest != self.digest && (is_edit || self.in_effect_on().is_none()) {
+                    self.digest.clone_from(&manifest.digest);
+                    self.manifest = manifest.compressed.clone();
+                }
+                source.digest.clone_from(&manifest.digest);
+            }
+            File::Broken(error) | File::Unreadable(error) => source.error = Some(error.clone()),
+            File::Skipped | File::Changing => source.skipped = true,
+        }
+        self.sources.insert(master.to_owned(), source);
+    }
+
+    /// A master whose copy is the one in effect.
+    fn in_effect_on(&self) -> Option<&str> {
+        let found = self
+            .sources
+            .iter()
+            .find(|(_, source)| source.digest == self.digest);
+        found
+            .filter(|_| !self.digest.is_empty())
+            .map(|(master, _)| master.as_str())
+    }
+
+    pub fn is_skipped(&self) -> bool {
+        self.sources.values().any(|source| source.skipped)
+    }
+
+    pub fn is_broken(&self) -> bool {
+        self.sources.values().any(|source| source.error.is_some())
+    }
+
+    /// Nothing is left to remember.
+    pub fn is_gone(&self) -> bool {
+        self.sources.is_empty() && self.digest.is_empty() && self.inventory.is_empty()
+    }
+
+    /// What is wrong with the masters' copies.
+    pub fn problems(&self) -> Vec<String> {
+        if self.sources.is_empty() && !self.digest.is_empty() {
+            return vec![
+                "no master has it any more, and its stored copy is applied; put it back".into(),
+            ];
+        }
+        let problems = self.sources.iter().filter_map(|(master, source)| {
+            if let Some(error) = &source.error {
+                return Some(format!(
+                    "cannot be read on {master}, so nothing is pruned: {error}"
+                ));
+            }
+            let applied = self.in_effect_on().filter(|_| !self.is_skipped())?;
+            (source.digest != self.digest).then(|| {
+                format!("differs on {master} from the copy on {applied}, which is applied")
+            })
+        });
+        problems.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::manifest::Manifest;
+
+    /// A step is a master and its file: a digit for a version, `!` broken, `s` skipped, `-` none. A capital has a new folder.
+    fn observe(addon: &mut Addon, step: &str) {
+        let (folder, file) = step.split_at(1);
+        let file = match file {
+            "-" => None,
+            "!" => Some(File::Broken("cut".into())),
+            "s" => Some(File::Skipped),
+            digest => Some(File::Read(Manifest {
+                digest: digest.into(),
+                compressed: Bytes::new(),
+            })),
+        };
+        let masters = ["a", "b", "c"].map(String::from).into();
+        addon.observe(&folder.to_lowercase(), folder, file.as_ref(), &masters);
+    }
+
+    #[test]
+    fn the_last_edit_wins_and_only_a_deletion_removes() {
+        for (steps, in_effect, problems) in [
+            ("a1 b-", "1", 0),
+            ("a2 b1", "2", 1),
+            ("a1 b1 b2 a1", "2", 1),
+            ("a1 b2 a- b2", "2", 0),
+            ("a1 b1 a-", "1", 0),
+            ("a1 b1 a- b-", "", 0),
+            ("a1 a!", "1", 1),
+            ("a! b1", "1", 1),
+            ("a1 A- A-", "1", 1),
+            // x was removed from the cluster.
+            ("x1 a-", "1", 1),
+            ("x1 a1 a-", "", 0),
+        ] {
+            let mut addon = Addon::default();
+            steps.split(' ').for_each(|step| observe(&mut addon, step));
+            assert_eq!(
+                (&*addon.digest, addon.problems().len()),
+                (in_effect, problems),
+                "{steps}"
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn masters_stop_writing_whatever_their_folders_hold(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
+            let mut addon = Addon::default();
+            let last: BTreeMap<_, _> = steps.iter().map(|step| (&step[..1], step)).collect();
+            steps.iter().chain(last.values().copied()).for_each(|step| observe(&mut addon, step));
+            let settled = addon.clone();
+            for step in last.values() {
+                observe(&mut addon, step);
+                prop_assert_eq!(&addon, &settled);
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! This master's folder of manifests. A file is read when it has stopped changing. All of this blocks.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::manifest::{MAX_BYTES, Manifest, ManifestError};
+
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+/// Of subfolders; links may form a loop.
+const MAX_DEPTH: usize = 8;
+
+/// What a scan found under one name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum File {
+    Read(Manifest),
+    Broken(String),
+    /// As `Broken`, but the cause may go without a change to the file.
+    Unreadable(String),
+    /// `NAME.skip` exists, as in k3s.
+    Skipped,
+    /// It differs from the scan before.
+    Changing,
+}
+
+impl From<Result<Manifest, ManifestError>> for File {
+    fn from(read: Result<Manifest, ManifestError>) -> Self {
+        match read {
+            Ok(manifest) => Self::Read(manifest),
+            Err(error @ (ManifestError::Io(_) | ManifestError::BeingWritten)) => {
+                Self::Unreadable(error.to_string())
+            }
+            Err(error) => Self::Broken(error.to_string()),
+        }
+    }
+}
+
+/// Inode, size and change time; none for a dangling link.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+#[derive(Clone)]
+pub struct Folder {
+    path: PathBuf,
+    /// Tells a folder from which files were deleted from a new one, as on a machine that replaces a lost master.
+    pub id: String,
+    /// By their paths in the folder.
+    pub files: BTreeMap<String, (Stamp, File)>,
+}
+
+impl Folder {
+    /// Creates it if it is missing.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let id_file = path.with_extension("id");
+        if !path.try_exists()? || !id_file.try_exists()? {
+            atomic_file::write(&id_file, api_machinery::new_uid(), 0o600).map_err(|e| e.source)?;
+            fs::create_dir_all(path)?;
+        }
+        Ok(Self {
+            path: path.to_owned(),
+            id: fs::read_to_string(id_file)?,
+            files: BTreeMap::new(),
+        })
+    }
+
+    /// The folder as it is now.
+    pub fn scan(mut self) -> io::Result<Self> {
+        let mut before = std::mem::take(&mut self.files);
+        for path in list(&self.path, MAX_DEPTH)? {
+            let name = path
+                .strip_prefix(&self.path)
+                .unwrap_or(&path)
+                .display()
+                .to_string();
+            let stamp = stamp_of(&path);
+            let file = match before.remove(&name).filter(|(known, _)| *known == stamp) {
+                _ if self.path.join(format!("{name}.skip")).exists() => File::Skipped,
+                None => File::Changing,
+                Some((_, file @ (File::Read(_) | File::Broken(_)))) => file,
+                Some(_) => match read(&path) {
+                    read if stamp_of(&path) == stamp => read.into(),
+                    _ => File::Changing,
+                },
+            };
+            self.files.insert(name, (stamp, file));
+        }
+        Ok(self)
+    }
+}
+
+/// Hidden entries are editors' lock files, `.git` and the like.
+fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            continue;
+        }
+        let path = entry.path();
+        let extension = path.extension().unwrap_or_default();
+        if path.is_dir() {
+            let too_deep = || io::Error::other(format!("{} is nested too deeply", path.display()));
+            files.extend(list(&path, depth.checked_sub(1).ok_or_else(too_deep)?)?);
+        } else if EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known))
+            // It may have led to a folder of manifests, which were not deleted.
+            || path.is_symlink() && !path.exists()
+        {
+            files.push(path);
+        }
+    }
+    Ok(files)
+}
+
+fn stamp_of(path: &Path) -> Stamp {
+    let file = fs::metadata(path).ok()?;
+    Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}
+
+fn read(path: &Path) -> Result<Manifest, ManifestError> {
+    let file = fs::metadata(path)?;
+    if !file.is_file() {
+        return Err(io::Error::new(ErrorKind::InvalidInput, "it is not a regular file").into());
+    }
+    if file.len() > MAX_BYTES {
+        return Err(ManifestError::TooLarge);
+    }
+    let manifest = Manifest::parse(&text_file::read(path)?)?;
+    match has_writer(&path.canonicalize()?) {
+        true => Err(ManifestError::BeingWritten),
+        false => Ok(manifest),
+    }
+}
+
+/// The first half of a download that has stalled is often valid YAML.
+fn has_writer(path: &Path) -> bool {
+    let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut open = entries("/proc".into()).flat_map(|process| entries(process.path().join("fd")));
+    open.any(|link| {
+        fs::read_link(link.path()).is_ok_and(|target| target == path)
+            && link
+                .metadata()
+                .is_ok_and(|link| !link.permissions().readonly())
+    })
+}

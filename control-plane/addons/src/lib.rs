@@ -1,0 +1,70 @@
+//! addons: applies, heals and prunes the manifests in `DATA_DIR/server/manifests`.
+//!
+//! Every master reads its own folder (`folder`, `manifest`) and publishes what changed there (`publish`) in one Secret for each
+//! file (`addon`, `secrets`). Only the leader applies them (`reconcile`), so masters whose folders differ do not fight
+//! (docs/adr/0094).
+
+mod addon;
+mod folder;
+mod manifest;
+mod objects;
+mod publish;
+mod reconcile;
+mod secrets;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use api_client::{Backend, Client, User};
+use api_server::TASK_FIX;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use health::Health;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The manifest of `--ingress-controller traefik`.
+pub const TRAEFIK: &str = include_str!("../traefik.yaml");
+
+/// The names of the cluster's masters, also of those that are down.
+pub type Masters = BTreeSet<String>;
+
+/// What one master's add-ons need.
+pub struct Config {
+    pub folder: PathBuf,
+    /// Manifests that flags ask for, by name. They count as files of the folder.
+    pub bundled: Vec<(&'static str, &'static str)>,
+    /// This master's name.
+    pub name: String,
+    /// Gives none while the masters are not known.
+    pub masters: Box<dyn Fn() -> BoxFuture<'static, Option<Masters>> + Send + Sync>,
+    /// The fence of the term, while this master leads.
+    pub leadership: watch::Receiver<Option<Bytes>>,
+    pub backend: Arc<dyn Backend>,
+    pub health: Health,
+}
+
+/// Runs until `stop`.
+pub fn run(config: Config, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    let check = config.health.check("addon-controller", TASK_FIX);
+    let config = Arc::new(config);
+    let start = move || run_once(config.clone()).boxed();
+    check.keep_running(stop, start).boxed()
+}
+
+async fn run_once(config: Arc<Config>) {
+    // A manifest may grant any role.
+    let user = User {
+        name: "system:xebec-addons".into(),
+        groups: vec!["system:masters".into(), "system:authenticated".into()],
+    };
+    let client = Client::new(config.backend.clone(), Arc::new(user));
+    let (sender, stored) = watch::channel(None);
+    tokio::select! {
+        () = secrets::watch(&client, sender) => {}
+        () = publish::run(&config, &client, stored.clone()) => {}
+        () = reconcile::run(&config, &client, stored) => {}
+    }
+}

@@ -1,0 +1,236 @@
+//! From the text of a file to its objects, and the compressed form in which they are stored. Pure.
+
+use std::fmt;
+use std::io::{self, Read};
+
+use api_machinery::{ObjectExt, ObjectMutExt, strict_decoding_message};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::{GzDecoder, GzEncoder};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// Of a file, and of its objects as JSON.
+pub const MAX_BYTES: u64 = 32 << 20;
+/// A Secret holds 1 MiB, and the list of objects needs some.
+const MAX_COMPRESSED_BYTES: usize = 800 << 10;
+/// What `kubectl get -o yaml` writes, and an apply must not send.
+const SERVER_METADATA: [&str; 6] = [
+    "creationTimestamp",
+    "generation",
+    "managedFields",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
+
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Syntax(String),
+    #[error("{0}; is a `---` missing between two objects?")]
+    DuplicateKey(String),
+    #[error("the object at line {line} needs a string in {field}")]
+    Missing { line: usize, field: &'static str },
+    #[error("it contains no objects; to remove an add-on, delete its file")]
+    Empty,
+    #[error("it is too large; split it into several files")]
+    TooLarge,
+    #[error("a process still has it open for writing")]
+    BeingWritten,
+}
+
+/// The objects of one file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Manifest {
+    /// The same however the file is formatted or encoded.
+    pub digest: String,
+    /// A JSON array, in gzip.
+    pub compressed: Bytes,
+}
+
+impl Manifest {
+    pub fn parse(text: &str) -> Result<Self, ManifestError> {
+        let mut objects = Vec::new();
+        for (line, document) in documents(text) {
+            for value in values(line, document)? {
+                collect(line, value, &mut objects)?;
+            }
+        }
+        if objects.is_empty() {
+            return Err(ManifestError::Empty);
+        }
+        let json = Value::Array(objects).to_string();
+        let mut compressed = Vec::new();
+        GzEncoder::new(json.as_bytes(), Compression::default()).read_to_end(&mut compressed)?;
+        if json.len() as u64 > MAX_BYTES || compressed.len() > MAX_COMPRESSED_BYTES {
+            return Err(ManifestError::TooLarge);
+        }
+        Ok(Self {
+            digest: digest(&json),
+            compressed: compressed.into(),
+        })
+    }
+}
+
+pub fn digest(text: &str) -> String {
+    hex::encode(&Sha256::digest(text)[..8])
+}
+
+pub fn decompress(compressed: &[u8]) -> io::Result<Vec<Value>> {
+    if compressed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut json = Vec::new();
+    GzDecoder::new(compressed)
+        .take(MAX_BYTES)
+        .read_to_end(&mut json)?;
+    Ok(serde_json::from_slice(&json)?)
+}
+
+/// The documents that hold more than comments, each with the number of its first line.
+fn documents(text: &str) -> Vec<(usize, &str)> {
+    let (mut documents, mut first, mut start, mut at) = (Vec::new(), 1, 0, 0);
+    for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+        if matches!(line.split(char::is_whitespace).next(), Some("---" | "...")) {
+            documents.push((first, &text[start..at]));
+            (first, start) = (number, at + "---".len());
+        }
+        at += line.len();
+    }
+    documents.push((first, &text[start..]));
+    let is_content = |line: &str| line.trim().starts_with(|c| c != '#' && c != '%');
+    documents.retain(|(_, document)| document.lines().any(is_content));
+    documents
+}
+
+/// One YAML value, or JSON values in a row.
+fn values(line: usize, document: &str) -> Result<Vec<Value>, ManifestError> {
+    if let Ok(values) = serde_json::Deserializer::from_str(document)
+        .into_iter()
+        .collect()
+    {
+        return Ok(values);
+    }
+    // Once more at its place in the file, for the line numbers of the error.
+    let value = yaml(document).or_else(|_| yaml(&("\n".repeat(line - 1) + document)))?;
+    Ok(vec![value])
+}
+
+fn yaml(document: &str) -> Result<Value, ManifestError> {
+    match api_server::parse_yaml(document.as_bytes()) {
+        Ok((value, None)) => Ok(value),
+        Ok((_, Some(repeated))) => {
+            let message = strict_decoding_message(&[repeated]);
+            let first = message.lines().nth(1).unwrap_or(&message);
+            Err(ManifestError::DuplicateKey(first.trim().to_owned()))
+        }
+        Err(error) => Err(ManifestError::Syntax(first_line(error))),
+    }
+}
+
+/// The further lines of the parser's error quote the file, which may hold passwords.
+fn first_line(error: impl fmt::Display) -> String {
+    let text = error.to_string();
+    text.lines()
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches("error: ")
+        .to_owned()
+}
+
+fn collect(line: usize, mut value: Value, objects: &mut Vec<Value>) -> Result<(), ManifestError> {
+    if value.kind().ends_with("List") && value["items"].is_array() {
+        value = value["items"].take();
+    }
+    match value {
+        Value::Null => Ok(()),
+        Value::Array(items) => items
+            .into_iter()
+            .try_for_each(|item| collect(line, item, objects)),
+        object => normalize(line, object).map(|object| objects.push(object)),
+    }
+}
+
+fn normalize(line: usize, mut object: Value) -> Result<Value, ManifestError> {
+    let namespace = &object["metadata"]["namespace"];
+    let missing = [
+        ("apiVersion", object.api_version().is_empty()),
+        ("kind", object.kind().is_empty()),
+        ("metadata.name", object.name().is_empty()),
+        (
+            "metadata.namespace",
+            !namespace.is_null() && !namespace.is_string(),
+        ),
+    ];
+    if let Some((field, _)) = missing.into_iter().find(|(_, is_missing)| *is_missing) {
+        return Err(ManifestError::Missing { line, field });
+    }
+    object
+        .map_mut(&["metadata"])
+        .retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
+    // A controller fills them in: healing them would revoke the role's permissions each time.
+    if object.kind() == "ClusterRole" && object["aggregationRule"].is_object() {
+        object.remove_field(&["rules"]);
+    }
+    object.sort_all_objects();
+    Ok(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const YAML: &str = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: a\n";
+    const JSON: &str =
+        r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "uid": "1"}}"#;
+
+    #[test]
+    fn every_form_gives_the_same_objects() {
+        let plain = Manifest::parse(&format!("{YAML}---\n{YAML}")).unwrap();
+        assert_eq!(decompress(&plain.compressed).unwrap().len(), 2);
+        for text in [
+            format!("%YAML 1.1\n--- # one\n{YAML}...\n---\n# none\n---  \n{YAML}---"),
+            format!("{JSON}\n\t{JSON}"),
+            format!("[{JSON}, {JSON}]"),
+            format!("--- {JSON}\n---\nnull\n---\n{YAML}"),
+            format!("kind: List\nitems:\n- {JSON}\n- {JSON}"),
+        ] {
+            assert_eq!(Manifest::parse(&text).unwrap(), plain, "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_line_and_quote_no_value() {
+        for (text, expect) in [
+            (format!("{YAML}---\nkey: hunter2: x"), "line 6"),
+            (format!("{YAML}{YAML}"), "is a `---` missing"),
+            (
+                format!("{YAML}---\nhunter2"),
+                "line 5 needs a string in apiVersion",
+            ),
+            (format!("{YAML}  namespace: 7"), "metadata.namespace"),
+            ("# hunter2".to_owned(), "no objects"),
+        ] {
+            let error = Manifest::parse(&text).unwrap_err().to_string();
+            assert!(
+                error.contains(expect) && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
+
+    proptest! {
+            #[test]
+            fn markers_inside_a_value_split_nothing(lines in prop::collection::vec("(---|\\.\\.\\.|#|%|ä){1,2}", 1..5)) {
+                let text = format!("{YAML}text: |-\n  {}\n---\n{YAML}", lines.join("\n  "));
+                let objects = decompress(&Manifest::parse(&text).unwrap().compressed).unwrap();
+                prop_assert_eq!(objects.len(), 2);
+    prop_assert_eq!(objects[0].text(&["text"]), lines.join("\n"));
+            }
+        }
+}

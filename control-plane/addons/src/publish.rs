@@ -1,0 +1,102 @@
+//! On every master: writes the changes of its folder to the cluster.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use api_client::Client;
+use api_machinery::Status;
+use tokio::task::spawn_blocking;
+
+use crate::Config;
+use crate::addon::Addon;
+use crate::folder::{File, Folder};
+use crate::manifest::Manifest;
+use crate::secrets::{self, Addons, Stored};
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot store {file}: {status}")]
+struct SaveError {
+    file: String,
+    status: Status,
+}
+
+pub async fn run(config: &Config, client: &Client, stored: Stored) {
+    let check = config.health.check(
+        "addon-folder",
+        "fix the cause; the add-ons stay as they are meanwhile",
+    );
+    let bundled: Vec<(&str, File)> = config
+        .bundled
+        .iter()
+        .map(|(name, text)| (*name, Manifest::parse(text).into()))
+        .collect();
+    let mut last = None;
+    loop {
+        match scan(config, last.clone()).await {
+            Ok(folder) => {
+                let mut files: BTreeMap<_, _> = folder
+                    .files
+                    .iter()
+                    .map(|(name, (_, file))| (name.as_str(), file))
+                    .collect();
+                files.extend(bundled.iter().map(|(name, file)| (*name, file)));
+                let addons = stored.borrow().clone();
+                if let Some(addons) = addons {
+                    check.record(&publish(config, client, &folder.id, &files, addons).await);
+                }
+                last = Some(folder);
+            }
+            Err(error) => check.fail(format!("cannot read {}: {error}", config.folder.display())),
+        }
+        tokio::time::sleep(SCAN_INTERVAL).await;
+    }
+}
+
+async fn scan(config: &Config, last: Option<Folder>) -> io::Result<Folder> {
+    let path = config.folder.clone();
+    spawn_blocking(move || last.map_or_else(|| Folder::open(&path), Ok)?.scan()).await?
+}
+
+async fn publish(
+    config: &Config,
+    client: &Client,
+    folder: &str,
+    files: &BTreeMap<&str, &File>,
+    mut addons: Addons,
+) -> Result<(), SaveError> {
+    for file in files.keys() {
+        addons.entry(secrets::name(file)).or_default().file = (*file).to_owned();
+    }
+    if addons.is_empty() {
+        return Ok(());
+    }
+    let Some(masters) = (config.masters)().await else {
+        return Ok(());
+    };
+    // A file that is gone may have been renamed, so deletions wait until all others are stored.
+    let mut addons: Vec<Addon> = addons.into_values().collect();
+    addons.sort_by_key(|addon| !files.contains_key(addon.file.as_str()));
+    let mut is_complete = !files.values().any(|file| **file == File::Changing);
+    let mut outcome = Ok(());
+    for before in addons {
+        let (mut addon, file) = (before.clone(), files.get(before.file.as_str()).copied());
+        if file.is_some() || is_complete {
+            addon.observe(&config.name, folder, file, &masters);
+        }
+        if addon != before
+            && let Err(status) = secrets::save(client, &mut addon).await
+        {
+            is_complete = false;
+            if !status.is_conflict() {
+                outcome = Err(SaveError {
+                    file: addon.file,
+                    status,
+                });
+            }
+        }
+    }
+    outcome
+}

@@ -1,0 +1,120 @@
+//! Add-ons are stored as Secrets of `kube-system`: manifests may hold passwords.
+
+use std::collections::BTreeMap;
+
+use api_client::{Client, DeleteOptions, RawEvent, Verb};
+use api_machinery::{ObjectExt, PartialObject, Status};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::{ObjectReference, Secret};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::addon::Addon;
+use crate::manifest::digest;
+
+const NAMESPACE: &str = "kube-system";
+const TYPE: &str = "xebec.io/addon";
+const PREFIX: &str = "addon-";
+/// Characters of a file's name in that of its Secret.
+const MAX_NAME: usize = 40;
+
+/// By the names of their Secrets.
+pub type Addons = BTreeMap<String, Addon>;
+/// None until all are known.
+pub type Stored = watch::Receiver<Option<Addons>>;
+
+pub fn name(file: &str) -> String {
+    let plain = file
+        .to_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    format!(
+        "{PREFIX}{:.MAX_NAME$}-{}",
+        plain.trim_matches('-'),
+        digest(file)
+    )
+}
+
+/// What Events about a file refer to.
+pub fn reference(file: &str) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".into()),
+        kind: Some("Secret".into()),
+        namespace: Some(NAMESPACE.into()),
+        name: Some(name(file)),
+        ..ObjectReference::default()
+    }
+}
+
+/// Returns only if Secrets cannot be watched.
+pub async fn watch(client: &Client, stored: watch::Sender<Option<Addons>>) {
+    let Ok(mut events) = client.backend().watch("", "secrets") else {
+        return;
+    };
+    let (mut addons, mut is_synced) = (Addons::new(), false);
+    while let Some(event) = events.next().await {
+        match &event {
+            RawEvent::Synced => is_synced = true,
+            RawEvent::Restarted => (addons, is_synced) = (Addons::new(), false),
+            RawEvent::Applied { json, .. } | RawEvent::Deleted { json, .. } => {
+                let Some(name) = own_name(json) else { continue };
+                addons.remove(&name);
+                if matches!(event, RawEvent::Applied { .. }) {
+                    addons.extend(decode(json).map(|addon| (name, addon)));
+                }
+            }
+        }
+        stored.send_replace(is_synced.then(|| addons.clone()));
+    }
+}
+
+fn own_name(secret: &[u8]) -> Option<String> {
+    let meta = PartialObject::from_json(secret).ok()?.metadata;
+    (&*meta.namespace == NAMESPACE && meta.name.starts_with(PREFIX))
+        .then(|| String::from(&*meta.name))
+}
+
+fn decode(secret: &[u8]) -> Option<Addon> {
+    let secret: Value = serde_json::from_slice(secret).ok()?;
+    let data = |key: &str| BASE64_STANDARD.decode(secret.text(&["data", key])).ok();
+    let addon = Addon {
+        manifest: data("objects.json.gz")?.into(),
+        resource_version: secret.resource_version().to_owned(),
+        ..serde_json::from_slice(&data("state.json")?).ok()?
+    };
+    (secret["type"] == TYPE && secret.name() == name(&addon.file)).then_some(addon)
+}
+
+/// Fails with 409 if another master has written it since it was read.
+pub async fn save(client: &Client, addon: &mut Addon) -> Result<(), Status> {
+    let name = name(&addon.file);
+    if addon.is_gone() {
+        let options = DeleteOptions {
+            resource_version: Some(addon.resource_version.clone()),
+            ..DeleteOptions::default()
+        };
+        return client
+            .delete::<Secret>(Some(NAMESPACE), &name, &options)
+            .await;
+    }
+    let secret = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": name, "resourceVersion": addon.resource_version},
+        "type": TYPE,
+        "data": {
+            "state.json": BASE64_STANDARD.encode(json!(addon).to_string()),
+            "objects.json.gz": BASE64_STANDARD.encode(&addon.manifest),
+        },
+    });
+    let all = format!("/api/v1/namespaces/{NAMESPACE}/secrets");
+    let (verb, path) = match addon.resource_version.is_empty() {
+        true => (Verb::Post, all),
+        false => (Verb::Put, format!("{all}/{name}")),
+    };
+    let saved = client
+        .raw(verb, path, "application/json", secret.to_string().into())
+        .await?;
+    addon.resource_version = crate::objects::resource_version(&saved)?;
+    Ok(())
+}
