@@ -1,0 +1,197 @@
+// The sections of the page, as functions of the rows. Status and cause of each row come from `xebec ui`.
+
+import { all, compare, find, worstFirst } from "./api.js";
+import { h, redraw } from "./dom.js";
+import { logs } from "./logs.js";
+import { COLUMNS, pages, table } from "./tables.js";
+import { age, badge, bytes, card, empty, href, link, meter, needsAttention, notices, number, plural } from "./widgets.js";
+
+const WORKLOADS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"];
+// How many the overview shows.
+const [PROBLEMS, NODES, PODS_OF_NODE, EVENTS] = [5, 6, 60, 4];
+const TITLES = { PersistentVolumeClaim: "Claims", PersistentVolume: "Volumes" };
+
+export const filter = { text: "", namespace: "" };
+
+const kindsOf = (kind) => (kind === "Workload" ? WORKLOADS : [kind]);
+const sum = (rows, field) => rows.reduce((total, row) => total + row[field], 0);
+const titleOf = (kind) => TITLES[kind] ?? `${kind}s`;
+const more = (section, text = "View all") => h("a.more", { href: `#/${section}` }, text);
+const heading = (title, subtitle, ...rest) => h("header.heading", h("div", h("h1", title), h("p", subtitle)), rest);
+
+export function rowsOf(kind) {
+  if (kind === "Certificate") return all(kind).toSorted((a, b) => compare(a.expires, b.expires));
+  return kind === "Workload" ? WORKLOADS.flatMap(all).sort(worstFirst) : all(kind);
+}
+
+export function overview() {
+  const [masters, nodes, workloads, pods] = ["Master", "Node", "Workload", "Pod"].map(rowsOf);
+  const alone = pods.filter((pod) => needsAttention(pod) && !find(pod.owner));
+  const problems = [...masters, ...all("Certificate"), ...nodes, ...workloads, ...alone].filter(needsAttention);
+  const measured = nodes.filter((node) => node.cpuUsed != null);
+  const counts = Object.entries({ master: masters.filter((row) => row.status !== "witness"), node: nodes, workload: workloads, pod: pods });
+  const missing = notices("Pod", ...WORKLOADS);
+  return [
+    heading("Overview", counts.filter(([, rows]) => rows.length).map(([word, rows]) => plural(rows.length, word)).join(" · ")),
+    h(
+      "div.tiles",
+      readiness("Nodes", nodes),
+      readiness("Pods", pods),
+      usage("CPU", sum(measured, "cpuUsed"), sum(measured, "cpu"), (cores) => plural(cores, "core")),
+      usage("Memory", sum(measured, "memoryUsed"), sum(measured, "memory"), bytes),
+    ),
+    h(
+      "div.columns",
+      h(
+        "div",
+        card(
+          "Needs attention",
+          problems.length > PROBLEMS && h("small", `${PROBLEMS} of ${number(problems.length)}`),
+          h("ul.items", problems.slice(0, PROBLEMS).map((row) => item(row, row.key, badge(row)))),
+          missing || (problems.length === 0 && empty("Nothing. All workloads are running.")),
+        ),
+        card("Nodes", more("nodes"), notices("Node"), h("div.nodes", busiest(nodes).map((node) => nodeTile(node, pods)))),
+      ),
+      h(
+        "div",
+        card("Control plane", more("control-plane", "Details"), notices("Master") || controlPlane(masters)),
+        card(
+          "Events",
+          more("events"),
+          h("ul.items.brief", all("Event").slice(0, EVENTS).map((event) => item(event, event.owner, age(event.seen)))),
+          notices("Event") || (all("Event").length === 0 && empty("None.")),
+        ),
+      ),
+    ),
+  ];
+}
+
+function tile(title, value, note, parts) {
+  const bar = Object.entries(parts).map(([level, size]) => size > 0 && h(`i.${level}`, { style: `flex-grow: ${size}` }));
+  return h("div.card.tile", h("h2", title), h("p", h("strong", value), " ", h("small", note)), h("div.bar", bar));
+}
+
+function readiness(title, rows) {
+  const levels = { ok: 0, warning: 0, error: 0 };
+  for (const { level } of rows) if (level in levels) levels[level]++;
+  const total = levels.ok + levels.warning + levels.error;
+  return total ? tile(title, number(levels.ok), `of ${number(total)} healthy`, levels) : tile(title, "–", "", {});
+}
+
+function usage(title, used, total, format) {
+  const percent = Math.round((100 * used) / total);
+  return total ? tile(title, `${percent}%`, `of ${format(total)}`, { used: percent, free: 100 - percent }) : tile(title, "–", "", {});
+}
+
+function item(row, key, end) {
+  const place = key.split("/", 2).filter(Boolean).join(" in ");
+  return h(`li.${row.level}`, { "data-key": row.key }, h("div", link(key), " ", h("small", place)), end, h("p.why", row.why));
+}
+
+function busiest(nodes) {
+  const load = (node) => (needsAttention(node) ? 9 : Math.max(node.cpuUsed / node.cpu, node.memoryUsed / node.memory) || 0);
+  return nodes.toSorted((a, b) => load(b) - load(a)).slice(0, NODES).sort(worstFirst);
+}
+
+function nodeTile(node, pods) {
+  const own = pods.filter((pod) => pod.node === node.name && pod.level !== "idle");
+  return h(
+    "a.node",
+    { href: href(node.key), "data-key": node.key },
+    h("header", h("span.name", node.name), node.level === "ok" ? h("small", plural(own.length, "pod")) : badge(node)),
+    h("div.pods", own.slice(0, PODS_OF_NODE).map((pod) => h(`i.${pod.level}`, { title: `${pod.name}: ${pod.status}` }))),
+    meter("CPU", node.cpuUsed, node.cpu),
+    meter("Memory", node.memoryUsed, node.memory),
+  );
+}
+
+function controlPlane(masters) {
+  const taken = all("Snapshot").map((row) => row.taken).filter(Boolean).sort().pop();
+  const [certificate] = rowsOf("Certificate");
+  const member = (master) => h(
+    `li.${master.level}`,
+    h("div", link(master.key), " ", h("small", master.revision && `revision ${number(master.revision)}`)),
+    h(master.status === "leader" ? "span.badge.used" : "span.badge.idle", master.status),
+  );
+  return [
+    h("ul.items", masters.map(member)),
+    facts([
+      ["Store", bytes(masters[0]?.bytes)],
+      ["Last snapshot", age(taken, " ago") || "none"],
+      ["Certificates", certificate && (certificate.level === "error" ? "expired" : age(certificate.expires, " left"))],
+    ]),
+  ];
+}
+
+function facts(pairs) {
+  return h("dl", pairs.filter(([, value]) => value || value === 0).map(([name, value]) => h("div", h("dt", name), h("dd", value))));
+}
+
+/** A table for each kind, with the filters. */
+export function list(title, kinds) {
+  const rows = kinds.map(rowsOf);
+  const namespaces = new Set(rows[0].map((row) => row.namespace).filter(Boolean));
+  const words = filter.text.toLowerCase().split(" ").filter(Boolean);
+  const searched = (row) => (row.searched ??= `${row.key} ${row.status} ${row.why} ${row.node ?? ""}`.toLowerCase());
+  const isInNamespace = (row) => !filter.namespace || !row.namespace || row.namespace === filter.namespace;
+  const matches = (row) => isInNamespace(row) && words.every((word) => searched(row).includes(word));
+  const control = (field, label) => ({
+    "aria-label": label,
+    value: filter[field],
+    oninput(event) {
+      filter[field] = event.target.value;
+      pages.clear();
+      redraw();
+    },
+  });
+  const option = (value) => h("option", { value }, value || "All namespaces");
+  const controls = h(
+    "div.controls",
+    h("input", { type: "search", placeholder: "Filter (press /)", ...control("text", "Filter") }),
+    namespaces.size > 0 && h("select", control("namespace", "Namespace"), [...namespaces.add("").add(filter.namespace)].sort().map(option)),
+  );
+  const tables = kinds.map((kind, at) => {
+    const missing = notices(...kindsOf(kind));
+    const content = [missing, (!missing || rows[at].length > 0) && table(kind, rows[at].filter(matches))];
+    return kinds.length > 1 ? card(titleOf(kind), null, content) : h("section.card", content);
+  });
+  return [heading(title, kinds.length === 1 && plural(rows[0].length, kinds[0].toLowerCase()), controls), tables];
+}
+
+/** One object, with its pods, log and events. */
+export function details(key) {
+  const row = find(key);
+  if (!row) return [notices(key.split("/")[0]) || heading("Not found", `There is no ${key}. It may have been deleted.`)];
+  const belongs = {
+    Node: (pod) => pod.node === row.name,
+    PersistentVolumeClaim: (pod) => pod.namespace === row.namespace && pod.claims.includes(row.name),
+  }[row.kind] ?? ((other) => other.owner === key);
+  const pods = all("Pod").filter(belongs);
+  const keys = new Set([key, ...pods.map((pod) => pod.key)]);
+  const related = {
+    Workload: all("Job").filter((job) => job.owner === key),
+    Pod: pods,
+    Event: all("Event").filter((event) => keys.has(event.owner)),
+  };
+  const columns = (COLUMNS[row.kind] ?? COLUMNS.Workload).slice(2).map(([name, cell]) => [name, cell(row)]);
+  const others = {
+    Owner: link(row.owner),
+    Address: row.address,
+    Images: row.images?.join(", "),
+    Schedule: row.schedule,
+    Volume: row.volume && link(`PersistentVolume//${row.volume}`),
+    Allocatable: row.cpu && `${plural(row.cpu, "core")}, ${bytes(row.memory)}`,
+    System: row.system,
+    Kernel: row.kernel,
+    Runtime: row.runtime,
+  };
+  return [
+    heading(row.name, row.kind, badge(row)),
+    h(`p.banner.${row.level}`, row.why),
+    h("section.card", facts(Object.entries({ ...Object.fromEntries(columns), ...others }))),
+    row.kind === "Pod" && row.node && logs(row),
+    Object.entries(related).map(([kind, rows]) => rows.length > 0 && card(titleOf(kind), null, table(kind, rows))),
+  ];
+}
+
+export const locked = () => [heading("This link is not valid", "A link works once. Open the last one that “xebec ui” printed.")];

@@ -1,0 +1,186 @@
+//! The kinds that are shown, and how an object of each becomes a row. Pure.
+
+mod node;
+mod pod;
+mod workload;
+
+use api_machinery::{ObjectExt, Quantity};
+use serde_json::Value;
+
+use crate::row::{Level, Row, key};
+
+pub use node::problems as node_problems;
+
+pub struct Kind {
+    pub name: &'static str,
+    pub api_version: &'static str,
+    pub plural: &'static str,
+    pub is_namespaced: bool,
+    describe: fn(Row, &Value) -> Row,
+}
+
+const fn kind(
+    name: &'static str,
+    api_version: &'static str,
+    plural: &'static str,
+    describe: fn(Row, &Value) -> Row,
+) -> Kind {
+    Kind {
+        name,
+        api_version,
+        plural,
+        is_namespaced: true,
+        describe,
+    }
+}
+
+pub static WORKLOADS: [Kind; 5] = [
+    kind("Deployment", "apps/v1", "deployments", workload::replicated),
+    kind(
+        "StatefulSet",
+        "apps/v1",
+        "statefulsets",
+        workload::replicated,
+    ),
+    kind("DaemonSet", "apps/v1", "daemonsets", workload::replicated),
+    kind("Job", "batch/v1", "jobs", workload::job),
+    kind("CronJob", "batch/v1", "cronjobs", workload::cron_job),
+];
+/// Where the causes of a workload's trouble are.
+pub static CAUSES: [Kind; 4] = [
+    kind("Pod", "v1", "pods", pod::describe),
+    kind("Event", "v1", "events", event),
+    kind(
+        "PersistentVolumeClaim",
+        "v1",
+        "persistentvolumeclaims",
+        volume,
+    ),
+    kind("Node", "v1", "nodes", node::describe).cluster_scoped(),
+];
+static VOLUMES: Kind = kind("PersistentVolume", "v1", "persistentvolumes", volume).cluster_scoped();
+/// It has no watch.
+pub static NODE_METRICS: Kind = kind(
+    "NodeMetrics",
+    "metrics.k8s.io/v1beta1",
+    "nodes",
+    node::usage,
+)
+.cluster_scoped();
+
+pub fn watched() -> impl Iterator<Item = &'static Kind> {
+    WORKLOADS.iter().chain(&CAUSES).chain([&VOLUMES])
+}
+
+pub fn is_workload(row: &Row) -> bool {
+    WORKLOADS.iter().any(|kind| kind.name == row.kind)
+}
+
+impl Kind {
+    const fn cluster_scoped(self) -> Self {
+        Self {
+            is_namespaced: false,
+            ..self
+        }
+    }
+
+    pub fn row(&self, object: &Value) -> Row {
+        let row = Row {
+            namespace: object.namespace().to_owned(),
+            owner: owner(object),
+            ..Row::new(self.name, object.name())
+        };
+        (self.describe)(
+            row.with("created", object.creation_timestamp())
+                .with("uid", object.uid()),
+            object,
+        )
+    }
+}
+
+/// The key of the controller; that of a ReplicaSet's Deployment.
+fn owner(object: &Value) -> String {
+    let Some(owner) = object
+        .owner_references()
+        .iter()
+        .find(|owner| owner.flag(&["controller"]))
+    else {
+        return String::new();
+    };
+    let name = owner.text(&["name"]);
+    let deployment = object
+        .label("pod-template-hash")
+        .and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));
+    match (owner.kind(), deployment) {
+        ("ReplicaSet", Some(name)) => key("Deployment", object.namespace(), name),
+        (kind, _) => key(kind, object.namespace(), name),
+    }
+}
+
+/// The message of a condition that has this status.
+fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a str> {
+    let mut conditions = object.list(&["status", "conditions"]).iter();
+    Some(
+        conditions
+            .find(|one| one["type"] == name && one["status"] == status)?
+            .text(&["message"]),
+    )
+}
+
+fn quantity(value: &Value) -> Option<f64> {
+    Some(Quantity::parse(value.as_str()?).ok()?.approximate())
+}
+
+fn event(mut row: Row, event: &Value) -> Row {
+    let about = |field: &str| event.text(&["involvedObject", field]);
+    row.owner = key(about("kind"), about("namespace"), about("name"));
+    let times = [
+        &event["series"]["lastObservedTime"],
+        &event["lastTimestamp"],
+        &event["eventTime"],
+    ];
+    let seen = times
+        .into_iter()
+        .find_map(Value::as_str)
+        .unwrap_or(event.creation_timestamp());
+    let count = event
+        .number(&["series", "count"])
+        .or(event.number(&["count"]));
+    let level = if event["type"] == "Warning" {
+        Level::Warning
+    } else {
+        Level::Idle
+    };
+    row.status(level, event.text(&["reason"]))
+        .why(event.text(&["message"]))
+        .with("uid", about("uid"))
+        .with("seen", seen)
+        .with("count", count.unwrap_or(1))
+}
+
+/// A claim or a volume.
+fn volume(row: Row, volume: &Value) -> Row {
+    let (spec, status) = (&volume["spec"], &volume["status"]);
+    let (level, phase) = match status.text(&["phase"]) {
+        _ if volume.is_being_deleted() => (Level::Warning, "Terminating"),
+        phase @ "Bound" => (Level::Ok, phase),
+        phase @ ("Lost" | "Failed") => (Level::Error, phase),
+        phase @ "Pending" => (Level::Warning, phase),
+        phase => (Level::Idle, phase),
+    };
+    let sizes = [
+        &status["capacity"],
+        &spec["capacity"],
+        &spec["resources"]["requests"],
+    ];
+    row.status(level, phase)
+        .why(status.text(&["message"]))
+        .with(
+            "bytes",
+            sizes
+                .into_iter()
+                .find_map(|size| quantity(&size["storage"])),
+        )
+        .with("class", spec.text(&["storageClassName"]))
+        .with("volume", spec.text(&["volumeName"]))
+}

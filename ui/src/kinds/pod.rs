@@ -1,0 +1,119 @@
+//! A pod's row, with what its own status says about why it does not run.
+
+use std::sync::LazyLock;
+
+use api_machinery::{ColumnSet, KindTable, ObjectExt, Timestamp, columns_of};
+use serde_json::Value;
+
+use super::condition;
+use crate::row::{Level, Row};
+
+/// Those of `kubectl get pods`: name, ready, status, and more.
+static COLUMNS: LazyLock<&ColumnSet> = LazyLock::new(|| {
+    columns_of(
+        KindTable::builtin()
+            .kind("", "Pod")
+            .expect("pods are built in"),
+    )
+});
+
+pub fn describe(row: Row, pod: &Value) -> Row {
+    let cells = (COLUMNS.cells)(pod, Timestamp::UNIX_EPOCH);
+    let (level, why) = diagnose(pod);
+    let containers = ["containers", "initContainers"]
+        .into_iter()
+        .flat_map(|list| pod.list(&["spec", list]));
+    let volumes = pod.list(&["spec", "volumes"]).iter();
+    let claims = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+    let failing = statuses(pod).find(|container| failure(container).is_some());
+    row.status(level, cells[2].as_str().unwrap_or_default())
+        .why(why)
+        .with("ready", cells[1].clone())
+        .with(
+            "restarts",
+            statuses(pod)
+                .filter_map(|container| container.number(&["restartCount"]))
+                .sum::<i64>(),
+        )
+        .with("node", pod.text(&["spec", "nodeName"]))
+        .with("address", pod.text(&["status", "podIP"]))
+        .with(
+            "containers",
+            Value::from_iter(containers.map(|container| container.text(&["name"]))),
+        )
+        .with(
+            "failing",
+            failing.map(|container| container.text(&["name"])),
+        )
+        .with("claims", Value::from_iter(claims))
+        .with("phase", pod.text(&["status", "phase"]))
+}
+
+fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    ["initContainerStatuses", "containerStatuses"]
+        .into_iter()
+        .flat_map(|list| pod.list(&["status", list]))
+}
+
+/// An error has its cause. For a warning, an Event may know better.
+fn diagnose(pod: &Value) -> (Level, String) {
+    let (phase, message) = (
+        pod.text(&["status", "phase"]),
+        pod.text(&["status", "message"]),
+    );
+    if phase == "Succeeded" || pod.is_being_deleted() {
+        return (Level::Idle, String::new());
+    }
+    if condition(pod, "Ready", "True").is_some() && phase != "Failed" {
+        return (Level::Ok, String::new());
+    }
+    let failure = statuses(pod).find_map(failure);
+    if phase == "Failed" {
+        return (
+            Level::Error,
+            failure
+                .filter(|_| message.is_empty())
+                .unwrap_or_else(|| message.to_owned()),
+        );
+    }
+    if let Some(why) = failure.or(condition(pod, "PodScheduled", "False").map(str::to_owned)) {
+        return (Level::Error, why);
+    }
+    let waiting = match pod.text(&["spec", "nodeName"]) {
+        "" => Some("waiting for the scheduler"),
+        _ => condition(pod, "Initialized", "False").or(condition(pod, "Ready", "False")),
+    };
+    (
+        Level::Warning,
+        waiting
+            .unwrap_or("waiting for its node to start it")
+            .to_owned(),
+    )
+}
+
+fn failure(container: &Value) -> Option<String> {
+    let (name, state) = (container.text(&["name"]), &container["state"]);
+    let what = match state.text(&["waiting", "reason"]) {
+        "" if state.number(&["terminated", "exitCode"])? != 0 => ended(&state["terminated"]),
+        "" | "ContainerCreating" | "PodInitializing" => return None,
+        "CrashLoopBackOff" => format!(
+            "keeps restarting: it {}",
+            ended(&container["lastState"]["terminated"])
+        ),
+        _ => format!("cannot start: {}", state.text(&["waiting", "message"])),
+    };
+    Some(format!("container {name} {what}"))
+}
+
+/// Without the termination message, which is the program's own output.
+fn ended(terminated: &Value) -> String {
+    match (
+        terminated.text(&["reason"]),
+        terminated.number(&["exitCode"]),
+    ) {
+        ("OOMKilled", _) => "ran out of memory".to_owned(),
+        ("StartError", _) => format!("failed to start: {}", terminated.text(&["message"])),
+        (_, Some(code)) => format!("exited with code {code}"),
+        (_, None) => "exited".to_owned(),
+    }
+}

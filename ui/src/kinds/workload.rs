@@ -1,0 +1,61 @@
+//! The rows of the kinds that make pods.
+
+use api_machinery::ObjectExt;
+use serde_json::Value;
+
+use super::condition;
+use crate::row::{Level, Row};
+
+/// A Deployment, StatefulSet or DaemonSet.
+pub fn replicated(row: Row, object: &Value) -> Row {
+    let count = |field: &str| object.number(&["status", field]).unwrap_or(0);
+    let (ready, desired) = match object.number(&["spec", "replicas"]) {
+        Some(desired) => (count("readyReplicas"), desired),
+        None => (count("numberReady"), count("desiredNumberScheduled")),
+    };
+    let is_rolling = row.kind == "Deployment"
+        && !object.flag(&["spec", "paused"])
+        && count("updatedReplicas") < count("replicas");
+    let row = match (ready, desired) {
+        (_, 0) => row.status(Level::Idle, "No replicas"),
+        (0, _) => row.status(Level::Error, "Unavailable"),
+        _ if ready < desired => row.status(Level::Warning, "Degraded"),
+        _ if is_rolling => row.status(Level::Warning, "Rolling out"),
+        _ => row.status(Level::Ok, "Available"),
+    };
+    row.why(condition(object, "ReplicaFailure", "True").unwrap_or_default())
+        .with("ready", format!("{ready}/{desired}"))
+        .with("images", images(object))
+}
+
+pub fn job(row: Row, job: &Value) -> Row {
+    let count = |field: &str| job.number(&["status", field]).unwrap_or(0);
+    let row = match condition(job, "Failed", "True") {
+        Some(message) => row.status(Level::Error, "Failed").why(message),
+        None if condition(job, "Complete", "True").is_some() => row.status(Level::Idle, "Complete"),
+        None if job.flag(&["spec", "suspend"]) => row.status(Level::Idle, "Suspended"),
+        None if count("ready") == 0 => row.status(Level::Warning, "Pending"),
+        None => row.status(Level::Ok, "Running"),
+    };
+    let completions = job.number(&["spec", "completions"]).unwrap_or(1);
+    row.with("ready", format!("{}/{completions}", count("succeeded")))
+        .with("images", images(job))
+}
+
+pub fn cron_job(row: Row, cron_job: &Value) -> Row {
+    let spec = &cron_job["spec"];
+    let row = match spec.flag(&["suspend"]) {
+        true => row.status(Level::Idle, "Suspended"),
+        false => row.status(Level::Ok, "Scheduled"),
+    };
+    row.with("schedule", spec.text(&["schedule"]))
+        .with("images", images(&spec["jobTemplate"]))
+}
+
+fn images(object: &Value) -> Value {
+    let containers = object.list(&["spec", "template", "spec", "containers"]);
+    containers
+        .iter()
+        .map(|container| container.text(&["image"]))
+        .collect()
+}

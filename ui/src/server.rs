@@ -1,0 +1,198 @@
+//! Serves the page, its rows and pods' logs. It is no proxy: the browser reaches nothing else of the API.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use api_machinery::dns_subdomain_errors;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Query, Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use futures::{StreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, StatusCode};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::access::{self, Access};
+use crate::row::{Row, Rows};
+use crate::sources::{self, Sources};
+
+const JS: &str = "text/javascript";
+#[rustfmt::skip]
+const FILES: [(&str, &str, &str); 10] = [
+    ("/", "text/html", include_str!("../page/index.html")),
+    ("/style.css", "text/css", include_str!("../page/style.css")),
+    ("/icon.svg", "image/svg+xml", include_str!("../page/icon.svg")),
+    ("/main.js", JS, include_str!("../page/main.js")),
+    ("/api.js", JS, include_str!("../page/api.js")),
+    ("/dom.js", JS, include_str!("../page/dom.js")),
+    ("/logs.js", JS, include_str!("../page/logs.js")),
+    ("/tables.js", JS, include_str!("../page/tables.js")),
+    ("/views.js", JS, include_str!("../page/views.js")),
+    ("/widgets.js", JS, include_str!("../page/widgets.js")),
+];
+const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+const HEADERS: [(&str, &str); 5] = [
+    ("content-security-policy", POLICY),
+    ("cache-control", "no-store"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+/// The browser parses a line without a pause.
+const ROWS_PER_LINE: usize = 250;
+const LOG_LINES: usize = 500;
+
+struct Server {
+    access: Access,
+    client: kube::Client,
+    view: watch::Receiver<Arc<Rows>>,
+    on_token: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+/// Serves until it is dropped. `on_token` gets the first link's token, and the next whenever one was used.
+pub async fn serve(
+    listener: TcpListener,
+    sources: &Sources,
+    on_token: Box<dyn Fn(&str) + Send + Sync>,
+) -> io::Result<()> {
+    let (sender, view) = watch::channel(Arc::default());
+    let server = Arc::new(Server {
+        access: Access::new(),
+        client: sources.client.clone(),
+        view,
+        on_token,
+    });
+    (server.on_token)(&server.access.link_token());
+    tokio::select! {
+        served = axum::serve(listener, router(server)).into_future() => served,
+        () = sources.follow(sender) => Ok(()),
+    }
+}
+
+fn router(server: Arc<Server>) -> Router {
+    let mut router = Router::new()
+        .route("/rows", get(rows))
+        .route("/logs", get(logs))
+        .route_layer(from_fn_with_state(server.clone(), require_session))
+        .route("/session", post(session));
+    for (path, media_type, text) in FILES {
+        router = router.route(path, get(([(CONTENT_TYPE, media_type)], text)));
+    }
+    router
+        .layer(from_fn(require_same_origin))
+        .with_state(server)
+}
+
+async fn require_same_origin(request: Request, next: Next) -> Response {
+    match access::is_same_origin(request.headers()) {
+        true => (HEADERS, next.run(request).await).into_response(),
+        false => (
+            StatusCode::FORBIDDEN,
+            "open the link that `xebec ui` printed\n",
+        )
+            .into_response(),
+    }
+}
+
+async fn require_session(
+    State(server): State<Arc<Server>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match server.access.has_session(request.headers()) {
+        true => next.run(request).await,
+        false => StatusCode::UNAUTHORIZED.into_response(),
+    }
+}
+
+async fn session(
+    State(server): State<Arc<Server>>,
+    headers: HeaderMap,
+) -> Result<String, StatusCode> {
+    let session = server
+        .access
+        .redeem(&headers)
+        .ok_or(StatusCode::UNAUTHORIZED)?;
+    (server.on_token)(&server.access.link_token());
+    Ok(session)
+}
+
+/// All rows, then their changes. A slow reader skips states, and nothing queues up for it.
+async fn rows(State(server): State<Arc<Server>>) -> Body {
+    let mut view = server.view.clone();
+    view.mark_changed();
+    let changes = stream::unfold(
+        (view, Arc::<Rows>::default()),
+        |(mut view, sent)| async move {
+            view.changed().await.ok()?;
+            let now = view.borrow_and_update().clone();
+            Some((difference(&sent, &now), (view, now)))
+        },
+    );
+    Body::from_stream(changes.map(Ok::<_, Infallible>))
+}
+
+/// A key and its row; none if that is gone.
+#[derive(Serialize)]
+struct Change<'a>(&'a str, Option<&'a Row>);
+
+/// Lines that are JSON arrays of changes. An empty array ends them.
+fn difference(sent: &Rows, now: &Rows) -> String {
+    let changed = now
+        .iter()
+        .filter(|(key, row)| sent.get(*key) != Some(*row))
+        .map(|(key, row)| Change(key, Some(row)));
+    let gone = sent
+        .keys()
+        .filter(|key| !now.contains_key(*key))
+        .map(|key| Change(key, None));
+    let changes: Vec<_> = changed.chain(gone).collect();
+    let lines = changes.chunks(ROWS_PER_LINE).chain([&[][..]]);
+    lines
+        .map(|line| serde_json::to_string(line).expect("rows are JSON") + "\n")
+        .collect()
+}
+
+#[derive(Deserialize)]
+struct Container {
+    namespace: String,
+    pod: String,
+    container: String,
+    previous: bool,
+}
+
+async fn logs(
+    State(server): State<Arc<Server>>,
+    Query(wanted): Query<Container>,
+) -> Result<Response, (StatusCode, String)> {
+    let Container {
+        namespace,
+        pod,
+        container,
+        previous,
+    } = wanted;
+    let are_names = [&namespace, &pod, &container]
+        .iter()
+        .all(|name| dns_subdomain_errors(name).is_empty());
+    let query =
+        format!("container={container}&previous={previous}&follow=true&tailLines={LOG_LINES}");
+    let request = http::Request::get(format!(
+        "/api/v1/namespaces/{namespace}/pods/{pod}/log?{query}"
+    ));
+    let request = request.body(Vec::new().into()).ok().filter(|_| are_names);
+    let request = request.ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;
+    let response = server.client.send(request).await;
+    let response = response.map_err(|error| (StatusCode::BAD_GATEWAY, sources::message(&error)))?;
+    Ok((
+        response.status(),
+        [(CONTENT_TYPE, "text/plain")],
+        Body::new(response.into_body()),
+    )
+        .into_response())
+}

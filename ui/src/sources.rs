@@ -1,0 +1,264 @@
+//! Fills rows from the API, once or by watches. What cannot be read becomes a row of the kind `Notice`, and the rest goes on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt};
+use kube::api::{ApiResource, DynamicObject, ListParams};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::kinds::{self, CAUSES, Kind, NODE_METRICS, WORKLOADS};
+use crate::row::{Level, Row, Rows};
+use crate::view;
+
+/// Changes within this reach the page together.
+const BATCH: Duration = Duration::from_millis(400);
+const METRICS_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_secs(3);
+const RETRY_FORBIDDEN: Duration = Duration::from_secs(60);
+/// Objects in one response, and the time that it may take.
+const PAGE: u32 = 500;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The rows of one cluster, as one user sees it.
+pub struct Sources {
+    pub(crate) client: Client,
+    namespace: Option<String>,
+    /// By source.
+    rows: Mutex<BTreeMap<&'static str, Rows>>,
+    changed: Notify,
+}
+
+fn is_forbidden(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 403)
+}
+
+pub(crate) fn message(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => status.message.clone(),
+        error => error.to_string(),
+    }
+}
+
+fn notice(kind: &Kind, error: &kube::Error) -> Row {
+    let notice = Row::new("Notice", kind.name).why(message(error));
+    match is_forbidden(error) {
+        true => notice.status(Level::Idle, "Forbidden"),
+        false => notice.status(Level::Error, "Unavailable"),
+    }
+}
+
+fn row(kind: &Kind, mut object: DynamicObject) -> Row {
+    object.metadata.managed_fields = None;
+    object.data["metadata"] = json!(object.metadata);
+    kind.row(&object.data)
+}
+
+impl Sources {
+    /// Without a namespace: all of them or, for a user who may not list all pods, that of the kubeconfig's context.
+    pub async fn new(client: Client, namespace: Option<String>) -> Self {
+        let mut sources = Self {
+            client,
+            namespace,
+            rows: Mutex::default(),
+            changed: Notify::new(),
+        };
+        let [pods, ..] = &CAUSES;
+        if sources.namespace.is_none()
+            && let Ok(Err(error)) = timeout(
+                RETRY,
+                sources
+                    .api(pods, None)
+                    .list(&ListParams::default().limit(1)),
+            )
+            .await
+            && is_forbidden(&error)
+        {
+            sources.namespace = Some(sources.client.default_namespace().to_owned());
+        }
+        sources
+    }
+
+    /// The only one that is shown.
+    pub fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
+    /// Replaces the rows of a source.
+    pub fn set(&self, source: &'static str, rows: Vec<Row>) {
+        self.change(source, |known| {
+            *known = rows.into_iter().map(Row::entry).collect()
+        });
+    }
+
+    fn insert(&self, source: &'static str, rows: impl IntoIterator<Item = Row>) {
+        self.change(source, |known| {
+            known.extend(rows.into_iter().map(Row::entry))
+        });
+    }
+
+    fn change(&self, source: &'static str, change: impl FnOnce(&mut Rows)) {
+        change(self.rows.lock().entry(source).or_default());
+        self.changed.notify_one();
+    }
+
+    fn view(&self) -> Rows {
+        let all = self
+            .rows
+            .lock()
+            .values()
+            .flatten()
+            .map(|(key, row)| (key.clone(), row.clone()))
+            .collect();
+        view::join(&all)
+    }
+
+    fn api(&self, kind: &Kind, namespace: Option<&str>) -> Api<DynamicObject> {
+        let (group, version) = kind
+            .api_version
+            .split_once('/')
+            .unwrap_or(("", kind.api_version));
+        let resource = ApiResource {
+            group: group.into(),
+            version: version.into(),
+            api_version: kind.api_version.into(),
+            kind: kind.name.into(),
+            plural: kind.plural.into(),
+        };
+        match namespace.filter(|_| kind.is_namespaced) {
+            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, &resource),
+            None => Api::all_with(self.client.clone(), &resource),
+        }
+    }
+
+    async fn list(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Row> {
+        let api = self.api(kind, namespace);
+        let (mut rows, mut parameters) = (Vec::new(), ListParams::default().limit(PAGE));
+        loop {
+            let page = timeout(PAGE_TIMEOUT, api.list(&parameters)).await;
+            let page = match page
+                .map_err(|elapsed| kube::Error::Service(elapsed.into()))
+                .flatten()
+            {
+                Ok(page) => page,
+                Err(error) => return vec![notice(kind, &error)],
+            };
+            rows.extend(page.items.into_iter().map(|object| row(kind, object)));
+            parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if parameters.continue_token.is_none() {
+                return rows;
+            }
+        }
+    }
+
+    async fn load(&self, kinds: impl Iterator<Item = &Kind>, namespace: Option<&str>) {
+        join_all(
+            kinds.map(
+                |kind| async move { self.insert(kind.name, self.list(kind, namespace).await) },
+            ),
+        )
+        .await;
+    }
+
+    /// Everything, once.
+    pub async fn read(&self) -> Rows {
+        self.load(kinds::watched().chain([&NODE_METRICS]), self.namespace())
+            .await;
+        self.view()
+    }
+
+    /// The workloads that do not run, worst first. Pods and Events are read only for the first `explained` of them.
+    pub async fn failing_workloads(&self, explained: usize) -> Vec<Arc<Row>> {
+        let failing = || {
+            let rows = self.view().into_values();
+            let mut rows: Vec<_> = rows
+                .filter(|row| kinds::is_workload(row) && row.needs_attention())
+                .collect();
+            rows.sort_by_key(|row| std::cmp::Reverse(row.level));
+            rows
+        };
+        self.load(WORKLOADS.iter(), self.namespace()).await;
+        let namespaces: BTreeSet<_> = failing()
+            .iter()
+            .take(explained)
+            .map(|row| row.namespace.clone())
+            .collect();
+        for (at, namespace) in namespaces.iter().enumerate() {
+            self.load(
+                CAUSES.iter().filter(|kind| kind.is_namespaced || at == 0),
+                Some(namespace),
+            )
+            .await;
+        }
+        failing()
+    }
+
+    /// Keeps `view` current, and never returns.
+    pub(crate) async fn follow(&self, view: watch::Sender<Arc<Rows>>) {
+        let metrics = async {
+            loop {
+                self.set(NODE_METRICS.name, self.list(&NODE_METRICS, None).await);
+                sleep(METRICS_INTERVAL).await;
+            }
+        };
+        let publish = async {
+            loop {
+                self.changed.notified().await;
+                view.send_replace(Arc::new(self.view()));
+                sleep(BATCH).await;
+            }
+        };
+        futures::future::join3(
+            join_all(kinds::watched().map(|kind| self.keep_watching(kind))),
+            metrics,
+            publish,
+        )
+        .await;
+    }
+
+    async fn keep_watching(&self, kind: &Kind) {
+        use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
+        self.insert(
+            kind.name,
+            [Row::new("Notice", kind.name).status(Level::Idle, "Loading")],
+        );
+        loop {
+            let mut wait = RETRY;
+            if let Err(InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) =
+                self.watch(kind).await
+            {
+                self.insert(kind.name, [notice(kind, &error)]);
+                if is_forbidden(&error) {
+                    wait = RETRY_FORBIDDEN;
+                }
+            }
+            sleep(wait).await;
+        }
+    }
+
+    /// The rows from before stay until the list is complete.
+    async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
+        let mut events =
+            watcher::watcher(self.api(kind, self.namespace()), watcher::Config::default()).boxed();
+        let mut listed = Vec::new();
+        while let Some(event) = events.try_next().await? {
+            match event {
+                Event::Init => listed.clear(),
+                Event::InitApply(object) => listed.push(row(kind, object)),
+                Event::InitDone => self.set(kind.name, std::mem::take(&mut listed)),
+                Event::Apply(object) => self.insert(kind.name, [row(kind, object)]),
+                Event::Delete(object) => self.change(kind.name, |rows| {
+                    drop(rows.remove(&*row(kind, object).key()))
+                }),
+            }
+        }
+        Ok(())
+    }
+}

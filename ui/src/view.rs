@@ -1,0 +1,180 @@
+//! Joins rows: follows a workload that does not run to its pod, and that to its node, its claim or its last warning. Pure.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::kinds::is_workload;
+use crate::row::{Level, Row, Rows, key};
+
+/// The rows with their causes, and nodes with their usage.
+pub fn join(rows: &Rows) -> Rows {
+    let causes = Causes::new(rows);
+    let joined = |row: &Row| match row.kind {
+        "Node" => {
+            let usage = rows.get(&*key("NodeMetrics", "", &row.name))?;
+            let mut node = row.clone();
+            node.fields.extend(usage.fields.clone());
+            Some(node)
+        }
+        _ if !row.needs_attention() => None,
+        _ => Some(row.clone().why(causes.of(row)?)),
+    };
+    let shown = rows.iter().filter(|(_, row)| row.kind != "NodeMetrics");
+    shown
+        .map(|(key, row)| {
+            (
+                key.clone(),
+                joined(row).map_or_else(|| row.clone(), Arc::new),
+            )
+        })
+        .collect()
+}
+
+struct Causes<'a> {
+    rows: &'a Rows,
+    /// The last warning about each uid, or else its last Event. A name may have been another object's.
+    events: HashMap<&'a str, &'a Row>,
+    /// The worst pod of each workload. One that has failed and was replaced says least.
+    pods: HashMap<&'a str, &'a Row>,
+}
+
+impl<'a> Causes<'a> {
+    fn new(rows: &'a Rows) -> Self {
+        let of = |kind: &'static str| {
+            rows.values()
+                .map(|row| &**row)
+                .filter(move |row| row.kind == kind)
+        };
+        let mut events: Vec<&Row> = of("Event").collect();
+        events.sort_by_cached_key(|&event| (event.level, event.text("seen")));
+        let mut pods: Vec<&Row> = of("Pod").filter(|pod| pod.needs_attention()).collect();
+        pods.sort_by_cached_key(|&pod| {
+            (
+                pod.text("phase") != "Failed",
+                pod.level,
+                pod.text("created"),
+            )
+        });
+        Self {
+            rows,
+            events: events
+                .into_iter()
+                .map(|event| (event.text("uid"), event))
+                .collect(),
+            pods: pods
+                .into_iter()
+                .map(|pod| (pod.owner.as_str(), pod))
+                .collect(),
+        }
+    }
+
+    /// None if the row itself says all that is known.
+    fn of(&self, row: &Row) -> Option<String> {
+        match row.kind {
+            "Pod" if row.level == Level::Warning => self
+                .node(row)
+                .or_else(|| self.claim(row))
+                .or_else(|| self.event(row, Level::Warning)),
+            "Pod" => self.claim(row),
+            "PersistentVolumeClaim" if row.status == "Pending" => self.event(row, Level::Idle),
+            _ if is_workload(row) => {
+                let Some(pod) = self.pods.get(row.key().as_str()) else {
+                    return self
+                        .event(row, Level::Warning)
+                        .filter(|_| row.why.is_empty());
+                };
+                let separator = if row.why.is_empty() { "" } else { "; " };
+                let cause = self.of(pod).unwrap_or_else(|| pod.why.clone());
+                Some(format!("{}{separator}{cause}", row.why))
+            }
+            _ => None,
+        }
+    }
+
+    fn event(&self, row: &Row, at_least: Level) -> Option<String> {
+        let event = self.events.get(row.text("uid"))?;
+        (event.level >= at_least).then(|| event.why.clone())
+    }
+
+    fn node(&self, pod: &Row) -> Option<String> {
+        let node = self.rows.get(&*key("Node", "", pod.text("node")))?;
+        (node.level == Level::Error).then(|| format!("node {} is not ready", node.name))
+    }
+
+    fn claim(&self, pod: &Row) -> Option<String> {
+        pod.fields
+            .get("claims")?
+            .as_array()?
+            .iter()
+            .find_map(|name| {
+                let claim = self.rows.get(&*key(
+                    "PersistentVolumeClaim",
+                    &pod.namespace,
+                    name.as_str()?,
+                ))?;
+                let cause = self
+                    .event(claim, Level::Warning)
+                    .filter(|_| claim.status == "Pending")?;
+                Some(format!("claim {} has no volume: {cause}", claim.name))
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(status: Value) -> Value {
+        let owner = json!({"kind": "ReplicaSet", "name": "web-5d", "controller": true});
+        let metadata = json!({"name": status["phase"], "uid": "pod", "labels": {"pod-template-hash": "5d"}, "ownerReferences": [owner]});
+        let spec =
+            json!({"nodeName": "a", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        json!({"kind": "Pod", "metadata": metadata, "spec": spec, "status": status})
+    }
+
+    #[test]
+    fn a_workload_shows_the_root_cause() {
+        let warning = |uid: &str| json!({"kind": "Event", "type": "Warning", "involvedObject": {"uid": uid}, "message": "warned"});
+        let waiting = |reason: &str| {
+            let (state, last) = (
+                json!({"waiting": {"reason": reason, "message": "no image"}}),
+                json!({"terminated": {"reason": "OOMKilled"}}),
+            );
+            pod(json!({"containerStatuses": [{"name": "c", "state": state, "lastState": last}]}))
+        };
+        let pending = || {
+            pod(
+                json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/1 nodes"}]}),
+            )
+        };
+        let evicted = || pod(json!({"phase": "Failed", "message": "evicted"}));
+        let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data", "uid": "claim"}, "status": {"phase": "Pending"}});
+        let node = json!({"kind": "Node", "metadata": {"name": "a"}});
+        let web = json!({"kind": "Deployment", "metadata": {"name": "web", "uid": "web"}, "spec": {"replicas": 1}});
+        #[rustfmt::skip]
+        let cases = [
+            (vec![warning("web")], "warned"),
+            (vec![evicted()], "evicted"),
+            (vec![pending(), evicted(), claim.clone()], "0/1 nodes"),
+            (vec![pending(), claim, warning("claim")], "claim data has no volume: warned"),
+            (vec![waiting("ErrImagePull"), warning("pod")], "container c cannot start: no image"),
+            (vec![waiting("CrashLoopBackOff")], "container c keeps restarting: it ran out of memory"),
+            (vec![waiting("ContainerCreating"), warning("pod")], "warned"),
+            (vec![waiting("ContainerCreating"), warning("earlier pod")], "waiting for its node to start it"),
+            (vec![waiting("ContainerCreating"), warning("pod"), node], "node a is not ready"),
+        ];
+        let row = |object: &Value| {
+            crate::kinds::watched()
+                .find(|kind| object["kind"] == kind.name)
+                .unwrap()
+                .row(object)
+                .entry()
+        };
+        for (objects, expect) in cases {
+            let rows = objects.iter().chain([&web]).map(row).collect();
+            assert_eq!(join(&rows)["Deployment//web"].why, expect);
+        }
+    }
+}
