@@ -12,6 +12,7 @@ command -v openssl >/dev/null || packages+=(openssl)
 command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v python3 >/dev/null || packages+=(python3)
 command -v pgrep >/dev/null || packages+=(procps)
+command -v chromium >/dev/null || packages+=(chromium)
 command -v xz >/dev/null || packages+=(xz-utils)
 command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)
 [ -e $DEBIAN_KEYS ] || packages+=(debian-archive-keyring)
@@ -86,6 +87,7 @@ install_python_client() { # install_python_client NAME PACKAGE...
 install_python_client etcd3 'etcd3==0.12.0' 'protobuf<4' 'tenacity<7'
 install_python_client patroni 'patroni[etcd3]==4.1.5' 'psycopg2-binary>=2.9'
 install_python_client kopf 'kopf>=1.45' 'pykube-ng>=23'
+install_python_client playwright 'playwright>=1.50'
 
 # A fresh root of this distribution, with systemd, SSH, rpm and no compiler: the test of the packages boots it.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/root"
@@ -97,6 +99,23 @@ if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$included" ] && [ "$(id -u)" 
         "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$folder.part"
     echo "$included" >"$folder.part/.installed"
     mv "$folder.part" "$folder"
+fi
+
+# Traefik, packed as the image that `--ingress-controller traefik` names.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/traefik"
+image=$(sed -n 's/^ *image: //p' "$(dirname "$0")/../control-plane/addons/traefik.yaml")
+if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$image" ] && command -v micromamba >/dev/null; then
+    echo "==> Packing $image"
+    unpacked=$(mktemp -d)
+    micromamba create --yes --quiet --prefix "$unpacked/conda" --channel conda-forge "traefik=${image##*:v}" >/dev/null
+    tar --create --file "$unpacked/layer.tar" --mode=755 --directory "$unpacked/conda" bin
+    printf '{"architecture":"%s","os":"linux","config":{"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
+        "$(dpkg --print-architecture)" "$(sha256sum "$unpacked/layer.tar" | cut -d ' ' -f 1)" >"$unpacked/config.json"
+    printf '[{"Config":"config.json","RepoTags":["%s"],"Layers":["layer.tar"]}]' "$image" >"$unpacked/manifest.json"
+    mkdir -p "$folder"
+    tar --create --file "$folder/image.tar" --directory "$unpacked" manifest.json config.json layer.tar
+    echo "$image" >"$folder/.installed"
+    rm -rf "$unpacked"
 fi
 
 # CDI needs containerd 1.7.

@@ -1,5 +1,6 @@
 //! Every command and flag, with the help that teaches them.
 
+pub mod addons;
 pub mod audit;
 pub mod autoscaling;
 pub mod certificate;
@@ -23,6 +24,7 @@ mod reference;
 pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
+pub mod ui;
 pub mod upgrade;
 
 pub use parse::{parse, parse_flags, subcommand};
@@ -101,6 +103,13 @@ pub enum Command {
     Certificate(certificate::CertificateArgs),
     /// Show the cluster at a glance: API, nodes, certificates, and all problems with their fixes.
     Status(StatusArgs),
+    /// Open a live, read-only page of the cluster in the browser.
+    ///
+    /// It is served on loopback behind a one-time link, and shows what the kubeconfig's user may see. Without a master's
+    /// kubeconfig, ~/.kube/config is used.
+    Ui(ui::UiArgs),
+    /// Write the cluster's state and this machine's recent logs into one file for a bug report, without secrets.
+    Report(ui::ReportArgs),
     /// Explain why NetworkPolicies allow or deny a connection.
     ///
     /// Names the policies that isolate each end, and how each of their rules matches. Reads the API and sends no packet. Exits with 1
@@ -241,6 +250,8 @@ pub struct ServerArgs {
     pub snapshots: snapshot::ScheduleArgs,
     #[command(flatten, next_help_heading = "Metrics")]
     pub metrics: metrics::MetricsArgs,
+    #[command(flatten, next_help_heading = "Add-ons")]
+    pub addons: addons::AddonArgs,
     #[command(flatten, next_help_heading = "Lost nodes")]
     pub node_loss: node_loss::NodeLossArgs,
     #[command(flatten, next_help_heading = "Autoscaling")]

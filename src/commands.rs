@@ -13,12 +13,14 @@ mod local_master;
 mod manual;
 mod member;
 mod recovery;
+mod report;
 mod secrets_encrypt;
 mod server;
 mod snapshot;
 mod status;
 mod store;
 mod token;
+mod ui;
 mod uninstall;
 mod upgrade;
 
@@ -47,6 +49,8 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),
+        Command::Ui(args) => runtime()?.block_on(ui::run(args)),
+        Command::Report(args) => runtime()?.block_on(report::run(args)),
         Command::ExplainConnection(args) => runtime()?.block_on(explain_connection::run(args)),
         Command::Install(args) => runtime()?.block_on(install::run(args)),
         Command::Uninstall(args) => runtime()?.block_on(uninstall::run(args)),

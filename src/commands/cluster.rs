@@ -6,7 +6,17 @@ use anyhow::{Context, Result};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use crate::cli::ClusterArgs;
+use crate::cli::{ClusterArgs, DATA_DIR};
+use crate::service::Service;
+
+/// `KUBECONFIG` may list several files, some of them missing.
+fn read(path: &Path) -> Result<Kubeconfig> {
+    let mut files = std::env::split_paths(path).filter(|file| !path.exists() && file.exists());
+    let first = Kubeconfig::read_from(files.next().as_deref().unwrap_or(path))?;
+    files.try_fold(first, |all, file| {
+        Ok(all.merge(Kubeconfig::read_from(file)?)?)
+    })
+}
 
 impl ClusterArgs {
     /// The cluster of the master with this data directory.
@@ -15,6 +25,21 @@ impl ClusterArgs {
             kubeconfig: None,
             data_dir: data_dir.to_owned(),
         }
+    }
+
+    /// Where the flags name nothing: the installed master's kubeconfig if the caller may read it, or else kubectl's.
+    pub fn or_default_kubeconfig(mut self) -> Self {
+        if self.data_dir != Path::new(DATA_DIR) {
+            return self;
+        }
+        if let Some(Ok(installed)) = Service::configured().next().map(Service::data_dir) {
+            self.data_dir = installed;
+        }
+        if self.kubeconfig.is_none() && std::fs::File::open(self.path()).is_err() {
+            let own = std::env::home_dir().map(|home| home.join(".kube/config"));
+            self.kubeconfig = own.filter(|file| file.exists());
+        }
+        self
     }
 
     pub fn path(&self) -> PathBuf {
@@ -26,7 +51,7 @@ impl ClusterArgs {
     /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.
     async fn config(&self) -> Result<Config> {
         let path = self.path();
-        let mut kubeconfig = Kubeconfig::read_from(&path)
+        let mut kubeconfig = read(&path)
             .with_context(|| format!("no cluster here: cannot read {}", path.display()))?;
         for cluster in kubeconfig.clusters.iter_mut().flat_map(|c| &mut c.cluster) {
             if cluster
@@ -55,6 +80,12 @@ impl ClusterArgs {
         let mut config = self.config().await?;
         config.cluster_url = url.parse()?;
         Ok(Client::try_from(config)?)
+    }
+
+    /// Host and port of the API that the kubeconfig names.
+    pub async fn server(&self) -> Result<String> {
+        let url = self.config().await?.cluster_url;
+        Ok(url.authority().map(ToString::to_string).unwrap_or_default())
     }
 
     /// The port of the API that the kubeconfig names.

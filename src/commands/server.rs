@@ -2,6 +2,7 @@
 //!
 //! Upstream: `cmd/kube-apiserver/app`.
 
+mod addons;
 mod address;
 mod api_vip;
 mod own_node;
@@ -139,6 +140,7 @@ async fn serve(
             return outcome;
         }
     };
+    addons::start(args, identified, &store, &control_plane, &lifetime);
     notify_ready();
     tracing::info!(kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
 

@@ -5,6 +5,8 @@
 mod local;
 mod masters;
 mod nodes;
+mod rows;
+mod workloads;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -18,6 +20,7 @@ use crate::cli::{Check, ClusterArgs, StatusArgs};
 use local::Local;
 
 pub use nodes::{is_ready, list as nodes};
+pub use rows::all as rows;
 
 /// A server that does not respond within this is not ready.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,5 +147,8 @@ async fn show_cluster(
     }
     if let Some(certificates) = problems.unless_failed(certificates, FIX) {
         println!("{}", certificate::table(&certificates));
+    }
+    if is_ready {
+        workloads::show(client).await;
     }
 }

@@ -1,7 +1,7 @@
 //! The API under `/xebec/certificates`: GET lists this master's CAs and keys, POST rotates them, for all masters at once, or
 //! issues this master's own certificates again. For administrators: no default role names the path.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use api_machinery::{Reason, Status};
@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use http::Method;
 use pki::{Pki, Rotated, RotationError, RotationStep, rotate};
 use raft_store::Store;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::stored_keys;
 
@@ -61,7 +61,10 @@ impl Extension for CertificatesApi {
 
 impl CertificatesApi {
     fn status(&self) -> Result<Value, Status> {
-        serde_json::to_value(self.pki.rotation()).map_err(Status::internal_error)
+        let mut status =
+            serde_json::to_value(self.pki.rotation()).map_err(Status::internal_error)?;
+        status["files"] = files(&self.server.join("tls"));
+        Ok(status)
     }
 
     async fn rotate(&self, what: Rotated, step: RotationStep) -> Result<Value, Status> {
@@ -81,6 +84,25 @@ impl CertificatesApi {
         let _ = reloads.changed().await;
         self.status()
     }
+}
+
+/// When each of this master's certificates ends.
+fn files(tls: &Path) -> Value {
+    let folders = [tls.to_owned(), tls.join("etcd")]
+        .into_iter()
+        .flat_map(std::fs::read_dir);
+    let files = folders.flatten().flatten().filter_map(|entry| {
+        let path = entry.path();
+        let name = path
+            .strip_prefix(tls)
+            .ok()?
+            .to_str()?
+            .strip_suffix(".crt")?;
+        let (_, pem) = x509_parser::pem::parse_x509_pem(&std::fs::read(&path).ok()?).ok()?;
+        let not_after = pem.parse_x509().ok()?.validity().not_after.timestamp();
+        Some(json!({"name": name, "notAfter": not_after}))
+    });
+    files.collect()
 }
 
 fn refused(error: RotationError) -> Status {

@@ -59,6 +59,11 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         &["api-machinery"],
         "the agent knows only HTTP and CRI",
     ),
+    (
+        "ui",
+        &["api-server", "raft-store", "node"],
+        "it is a client of the API",
+    ),
     ("tests", STORE, "tests know no internals"),
     (
         "tests",

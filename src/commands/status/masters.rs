@@ -52,8 +52,8 @@ fn failed_checks(body: &str) -> Vec<String> {
 
 /// A member, and what its master reports.
 pub struct Master {
-    member: Member,
-    report: Result<(Own, Readyz)>,
+    pub member: Member,
+    pub report: Result<(Own, Readyz)>,
 }
 
 pub async fn ask(cluster: &ClusterArgs, client: &Client) -> Result<Vec<Master>> {
@@ -127,7 +127,7 @@ pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
 }
 
 impl Master {
-    fn add_problems(&self, problems: &mut Problems) {
+    pub(super) fn add_problems(&self, problems: &mut Problems) {
         let Member { id, name, .. } = &self.member;
         let who = format!("master {}", if name.is_empty() { id } else { name });
         let (own, readyz) = match &self.report {

@@ -1,5 +1,6 @@
 //! The whole-system tests: the real binary and real clients, by subject.
 
+mod addons;
 mod api;
 mod chaos;
 mod long;
@@ -11,5 +12,6 @@ mod packages;
 mod recovery;
 mod software;
 mod store;
+mod ui;
 mod upgrade;
 mod volumes;

@@ -6,3 +6,4 @@ mod limits;
 mod rollout;
 mod slow_disk;
 mod store_limits;
+mod ui;

@@ -1,0 +1,27 @@
+//! Flags that install bundled add-ons.
+
+use clap::{Args, ValueEnum};
+
+/// Flags of the bundled add-ons.
+#[derive(Args, Debug, Clone)]
+pub struct AddonArgs {
+    /// Ingress controller to install, on ports 80 and 443. It is removed when no master has this flag any more.
+    #[arg(long, value_enum, value_name = "NAME", default_value_t = IngressController::None)]
+    pub ingress_controller: IngressController,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum IngressController {
+    None,
+    Traefik,
+}
+
+impl AddonArgs {
+    /// The manifests that the flags ask for, by name.
+    pub fn manifests(&self) -> Vec<(&'static str, &'static str)> {
+        match self.ingress_controller {
+            IngressController::None => Vec::new(),
+            IngressController::Traefik => vec![("--ingress-controller", addons::TRAEFIK)],
+        }
+    }
+}

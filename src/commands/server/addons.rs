@@ -1,0 +1,35 @@
+//! Connects the add-ons with this master's folder, API and store.
+
+use control_plane::ControlPlane;
+use futures::FutureExt;
+use raft_store::Store;
+
+use super::{Identified, Lifetime, leadership};
+use crate::cli::ServerArgs;
+
+pub(super) fn start(
+    args: &ServerArgs,
+    identified: &Identified,
+    store: &Store,
+    control_plane: &ControlPlane,
+    lifetime: &Lifetime,
+) {
+    let (leadership, store) = (leadership(store), store.clone());
+    let config = addons::Config {
+        folder: args.data_dir.join("server/manifests"),
+        bundled: args.addons.manifests(),
+        name: identified.node_name.clone(),
+        masters: Box::new(move || names(store.clone()).boxed()),
+        leadership,
+        backend: control_plane.backend(),
+        health: identified.health.clone(),
+    };
+    lifetime
+        .tasks
+        .spawn(addons::run(config, lifetime.shutdown.clone()));
+}
+
+async fn names(store: Store) -> Option<addons::Masters> {
+    let members = store.members(false).await.ok()?;
+    Some(members.into_iter().map(|member| member.name).collect())
+}

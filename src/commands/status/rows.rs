@@ -1,0 +1,122 @@
+//! What `xebec status` knows of masters, snapshots and certificates, as rows for the page and the report.
+
+use anyhow::Result;
+use api_machinery::ObjectExt;
+use jiff::{SignedDuration, Timestamp};
+use kube::Client;
+use serde_json::Value;
+use ui::{Level, Row};
+
+use super::masters::{self, Master};
+use super::{Problems, in_time};
+use crate::cli::ClusterArgs;
+use crate::masters::CERTIFICATES_PATH;
+
+/// Certificates are renewed long before.
+const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+pub async fn all(cluster: &ClusterArgs, client: &Client, namespace: Option<&str>) -> Vec<Row> {
+    let (version, masters, certificates) = tokio::join!(
+        in_time(async { Ok(client.apiserver_version().await?) }),
+        masters::ask(cluster, client),
+        in_time(certificates(client)),
+    );
+    let api =
+        Row::new("Cluster", cluster.server().await.unwrap_or_default()).with("scope", namespace);
+    let mut rows = vec![match version {
+        Ok(version) => api
+            .status(Level::Ok, "Reachable")
+            .with("version", version.git_version),
+        Err(error) => api
+            .status(Level::Error, "Unreachable")
+            .why(error.root_cause().to_string()),
+    }];
+    let masters = masters.map(|masters| masters.iter().flat_map(of_master).collect());
+    for (kind, found) in [("Master", masters), ("Certificate", certificates)] {
+        rows.extend(found.unwrap_or_else(|error| vec![notice(kind, &error)]));
+    }
+    rows
+}
+
+fn notice(kind: &str, error: &anyhow::Error) -> Row {
+    let notice = Row::new("Notice", kind).why(error.root_cause().to_string());
+    match notice.why.contains("forbidden") {
+        true => notice.status(Level::Idle, "Forbidden"),
+        false => notice.status(Level::Error, "Unavailable"),
+    }
+}
+
+fn of_master(master: &Master) -> Vec<Row> {
+    let Master { member, report, .. } = master;
+    let mut problems = Problems::default();
+    master.add_problems(&mut problems);
+    let problems: Vec<_> = problems
+        .0
+        .iter()
+        .filter_map(|line| Some(line.split_once(": ")?.1))
+        .collect();
+    let level = match report {
+        _ if problems.is_empty() => Level::Ok,
+        Ok((_, readyz)) if readyz.is_ready => Level::Warning,
+        _ => Level::Error,
+    };
+    let name = if member.name.is_empty() {
+        &member.id
+    } else {
+        &member.name
+    };
+    let row = Row::new("Master", name)
+        .status(level, member.role())
+        .why(problems.join("\n"))
+        .with("address", member.api_url.clone())
+        .with("version", member.version.clone());
+    let Ok((own, _)) = report else {
+        return vec![row];
+    };
+    let row = row
+        .with("revision", own.revision)
+        .with("term", own.raft_term)
+        .with("bytes", own.db_size_bytes);
+    let snapshot = Row::new("Snapshot", name);
+    match &own.snapshots {
+        Some(report) => vec![
+            row,
+            last_snapshot(snapshot, report.last_good, report.error.as_deref()),
+        ],
+        None => vec![row, snapshot.status(Level::Idle, "Off")],
+    }
+}
+
+fn last_snapshot(row: Row, taken: Option<Timestamp>, error: Option<&str>) -> Row {
+    let row = row.with("taken", taken.map(|taken| taken.to_string()));
+    match (error, taken) {
+        (Some(error), _) => row.status(Level::Error, "Failed").why(error),
+        (None, Some(_)) => row.status(Level::Ok, "Saved"),
+        (None, None) => row.status(Level::Idle, "None yet"),
+    }
+}
+
+/// The cluster's CAs, and the files of the master that responds.
+async fn certificates(client: &Client) -> Result<Vec<Row>> {
+    let status: Value = client
+        .request(http::Request::get(CERTIFICATES_PATH).body(Vec::new())?)
+        .await?;
+    let authorities = status
+        .list(&["authorities"])
+        .iter()
+        .map(|ca| (format!("CA {}", ca.text(&["id"])), ca));
+    let files = status
+        .list(&["files"])
+        .iter()
+        .map(|file| (file.text(&["name"]).to_owned(), file));
+    let rows = authorities.chain(files).filter_map(|(name, certificate)| {
+        let end = Timestamp::from_second(certificate.number(&["notAfter"])?).ok()?;
+        let row = Row::new("Certificate", name).with("expires", end.to_string());
+        Some(match end.duration_since(Timestamp::now()) {
+            left if left.is_negative() => row.status(Level::Error, "Expired"),
+            left if left < EXPIRES_SOON => row.status(Level::Warning, "Expires soon"),
+            _ => row.status(Level::Ok, "Valid"),
+        })
+    });
+    Ok(rows.collect())
+}

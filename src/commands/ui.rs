@@ -1,0 +1,80 @@
+//! `xebec ui`: serves the page on loopback, and opens it.
+
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tokio::net::TcpListener;
+use ui::Sources;
+
+use super::status;
+use crate::cli::ui::UiArgs;
+use crate::process::StopSignals;
+
+/// Masters and certificates have no watch.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+pub async fn run(args: UiArgs) -> Result<()> {
+    let cluster = args.scope.cluster.or_default_kubeconfig();
+    let client = cluster.client().await?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
+    let listener = listener.with_context(|| {
+        format!(
+            "cannot listen on 127.0.0.1:{}: choose another --port",
+            args.port
+        )
+    })?;
+    let port = listener.local_addr()?.port();
+    let sources = Sources::new(client.clone(), args.scope.namespace).await;
+    let is_first = AtomicBool::new(true);
+    let on_token = move |token: &str| {
+        let link = format!("http://127.0.0.1:{port}/#token={token}");
+        if is_first.swap(false, Ordering::Relaxed) {
+            announce(&link, port, args.no_browser);
+        } else {
+            // Whoever read the first link may have closed the pipe.
+            let _ = writeln!(
+                std::io::stdout(),
+                "The link was used. For another browser: {link}"
+            );
+        }
+    };
+    let poll = async {
+        loop {
+            sources.set(
+                "masters",
+                status::rows(&cluster, &client, sources.namespace()).await,
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let mut signals = StopSignals::install()?;
+    tokio::select! {
+        served = ui::serve(listener, &sources, Box::new(on_token)) => Ok(served?),
+        () = poll => Ok(()),
+        () = signals.received() => Ok(()),
+    }
+}
+
+fn announce(link: &str, port: u16, no_browser: bool) {
+    let is_set = |name: &str| std::env::var_os(name).is_some();
+    println!("{link}");
+    eprintln!("The link works once. Ctrl-C stops the page.");
+    if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") {
+        let mut open = tokio::process::Command::new("xdg-open");
+        open.arg(link)
+            .process_group(0)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        if !no_browser && let Err(error) = open.spawn() {
+            eprintln!("warning: cannot start a browser with xdg-open: {error}");
+        }
+    } else {
+        eprintln!(
+            "From another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} THIS-MACHINE"
+        );
+    }
+}

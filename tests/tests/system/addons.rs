@@ -1,0 +1,179 @@
+//! The folder of manifests: applied, healed and pruned, also where files are broken or masters differ.
+
+mod ingress;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{Cluster, Kubectl, Machine, Network, contains, eventually, ready_nodes, token, xebec};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// In the wrong order.
+const BOATS: &str = "
+{apiVersion: sea.example/v1, kind: Boat, metadata: {name: one, namespace: sea}, masts: 3}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: sea}}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: boats.sea.example}
+spec:
+  group: sea.example
+  scope: Namespaced
+  names: {plural: boats, kind: Boat}
+  versions:
+  - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {masts: {type: integer}}}}}
+";
+const CHART: &str = "{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: chart}}";
+const MASTS: &str = "get boats -A -o jsonpath={.items[*].masts}";
+const VALUES: &str = "get configmaps -l test -o jsonpath={.items[*].data.key}";
+
+fn config_map(name: &str, value: &str) -> String {
+    format!(
+        "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, labels: {{test: a}}}}\ndata:\n  key: {value}\n"
+    )
+}
+
+fn folder(data_dir: &Path) -> Result<PathBuf> {
+    let folder = data_dir.join("server/manifests");
+    fs::create_dir_all(&folder)?;
+    Ok(folder)
+}
+
+fn prints(kubectl: &Kubectl, command: &str, expect: &str) -> Result<()> {
+    eventually(command, WAIT_TIMEOUT, || {
+        let found = kubectl.run(command)?;
+        ensure!(found == expect, "{found:?}, expected {expect:?}");
+        Ok(())
+    })
+}
+
+fn has_event(kubectl: &Kubectl, text: &str) -> Result<()> {
+    eventually("an Event", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("get events -n kube-system")?, text)
+    })
+}
+
+fn has_problem(kubectl: &Kubectl, text: &str) -> Result<()> {
+    eventually("a problem", WAIT_TIMEOUT, || {
+        let printed = xebec(kubectl.kubeconfig(), &["status"])
+            .err()
+            .context("none")?;
+        contains(&printed.to_string(), text)
+    })?;
+    has_event(kubectl, text)
+}
+
+#[test]
+fn files_are_applied_healed_and_pruned() -> Result<()> {
+    let mut cluster = Cluster::control_plane()?;
+    let (kubectl, folder) = (cluster.kubectl()?, folder(cluster.data_dir())?);
+    let all = ["a", "b", "c"].map(|name| config_map(name, &format!("{name}ä")));
+    let notepad = format!("\u{feff}{}", all.concat().replace('\n', "\r\n"));
+    fs::write(
+        folder.join("My maps.YML"),
+        Vec::from_iter(notepad.encode_utf16().flat_map(u16::to_le_bytes)),
+    )?;
+    fs::write(folder.join("boats.yaml"), BOATS)?;
+    fs::write(folder.join("chart.yaml"), CHART)?;
+    for ignored in ["off.yaml.skip", "off.yaml", ".hidden.yaml", "backup.yaml~"] {
+        fs::write(folder.join(ignored), config_map("ignored", "ignored"))?;
+    }
+    prints(&kubectl, MASTS, "3")?;
+    prints(&kubectl, VALUES, "aä bä cä")?;
+    has_problem(
+        &kubectl,
+        "chart.yaml: HelmChart chart: Xebec has no Helm controller",
+    )?;
+    let uid = || kubectl.run("get configmap c -o jsonpath={.metadata.uid}");
+    let first = uid()?;
+
+    // What was read last is still healed while a file is half written, and while it is broken.
+    let mut download = File::create(folder.join("My maps.YML"))?;
+    download.write_all(all[0].as_bytes())?;
+    has_problem(&kubectl, "still has it open for writing")?;
+    download.write_all(b"  other: a: b")?;
+    drop(download);
+    has_problem(&kubectl, "line 7")?;
+    kubectl.run("delete configmap b")?;
+    kubectl.run(r#"patch boat -n sea one --type=merge -p {"masts":1}"#)?;
+    prints(&kubectl, VALUES, "aä bä cä")?;
+    prints(&kubectl, MASTS, "3")?;
+
+    let own = "{\"apiVersion\": \"sea.example/v1\", \"kind\": \"Boat\", \"metadata\": {\"name\": \"own\"}, \"masts\": 2}";
+    kubectl.run_with("create --validate=false -f -", own)?;
+    cluster.kill()?;
+    for file in ["My maps.YML", "boats.yaml", "chart.yaml", "off.yaml"] {
+        fs::remove_file(folder.join(file))?;
+    }
+    fs::write(folder.join("moved.yaml"), &all[2])?;
+    cluster.spawn()?;
+    prints(
+        &kubectl,
+        "get secrets -n kube-system -o jsonpath={.items[*].type}",
+        "xebec.io/addon",
+    )?;
+    prints(&kubectl, VALUES, "cä")?;
+    prints(&kubectl, MASTS, "2")?;
+    has_event(&kubectl, "kept CustomResourceDefinition")?;
+    has_event(&kubectl, "kept Namespace sea")?;
+    ensure!(
+        uid()? == first,
+        "an object that moved to another file was replaced"
+    );
+
+    // As on a new machine after a restore.
+    cluster.kill()?;
+    fs::remove_dir_all(&folder)?;
+    cluster.spawn()?;
+    has_problem(&kubectl, "moved.yaml: no master has it")?;
+    ensure!(uid()? == first);
+    Ok(())
+}
+
+#[test]
+fn masters_whose_folders_differ_do_not_fight() -> Result<()> {
+    let network = Network::new()?;
+    let start = |last: u8, join: &[String]| {
+        let host = network.host(last)?;
+        let own = [
+            format!("--advertise-address={}", host.address),
+            "--disable-agent".to_owned(),
+        ];
+        let mut master =
+            Machine::start(host, "server", &format!("m{last}"), &[&own, join].concat())?;
+        ready_nodes(&master.kubectl()?, 0)?;
+        anyhow::Ok((folder(master.data_dir())?.join("a.yaml"), master))
+    };
+    let (first_file, mut first) = start(10, &[])?;
+    let kubectl = first.kubectl()?;
+    fs::write(&first_file, config_map("a", "first"))?;
+    prints(&kubectl, VALUES, "first")?;
+    let version = || {
+        eventually("a read", WAIT_TIMEOUT, || {
+            kubectl.run("get configmap a -o jsonpath={.metadata.resourceVersion}")
+        })
+    };
+    let before = version()?;
+
+    let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+    let join = [
+        format!("--join=https://{}:6443", first.host.address),
+        format!("--token={}", secret.trim()),
+    ];
+    let (second_file, _second) = start(20, &join)?;
+    fs::write(&second_file, config_map("a", "stale"))?;
+    has_problem(&kubectl, "a.yaml: differs on m20 from the copy on m10")?;
+    ensure!(version()? == before);
+
+    fs::write(&second_file, config_map("a", "edited"))?;
+    prints(&kubectl, VALUES, "edited")?;
+    fs::remove_file(second_file)?;
+    prints(&kubectl, VALUES, "first")?;
+    fs::remove_file(first_file)?;
+    prints(&kubectl, VALUES, "")
+}

@@ -1,0 +1,79 @@
+//! The page in headless Chromium, the report and `xebec status`, on a cluster whose workloads fail in the usual ways. Needs root.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Cluster, binary, contains, eventually, python_clients, repository, run, token, xebec};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const CAUSES: [&str; 3] = [
+    "exited with code 3",
+    "Insufficient memory",
+    "\"missing\" not found",
+];
+
+/// Runs a script of `ui/`, and prints what it printed.
+pub fn in_browser(script: &str, cluster: &Cluster) -> Result<()> {
+    let mut python = Command::new("python3");
+    python
+        .arg("-B")
+        .arg(repository().join("tests/tests/system/ui").join(script))
+        .env("PYTHONPATH", python_clients("playwright")?)
+        .env("XEBEC", binary()?)
+        .env("KUBECTL", cluster.kubectl()?.program())
+        .env("KUBECONFIG", cluster.kubeconfig());
+    print!("{}", run(&mut python, "")?.ok()?);
+    Ok(())
+}
+
+#[test]
+fn page_report_and_status_say_why_workloads_do_not_run() -> Result<()> {
+    let mut cluster = Cluster::with_node_and(&["--etcd-snapshot-schedule-cron=@every 10s"])?;
+    let (kubectl, kubeconfig) = (cluster.kubectl()?, cluster.kubeconfig());
+    let workloads = fs::read_to_string(repository().join("tests/tests/system/ui/workloads.yaml"))?;
+    kubectl.run_with("apply -f -", &workloads)?;
+    let explains = |arguments: &[&str], more: &[&str]| {
+        eventually("the causes", WAIT_TIMEOUT, || {
+            let printed = xebec(&kubeconfig, arguments)?;
+            CAUSES
+                .iter()
+                .chain(more)
+                .try_for_each(|part| contains(&printed, part))?;
+            Ok(printed)
+        })
+    };
+    explains(&["status"], &[])?;
+    in_browser("page.py", &cluster)?;
+
+    let server = |file: &str| fs::read_to_string(cluster.data_dir().join("server").join(file));
+    let secrets = [
+        token(&kubeconfig, &["create"])?,
+        server("token")?,
+        server("tls/ca.key")?,
+    ]
+    .join("\n");
+    let log = cluster.data_dir().join("careless.log");
+    fs::write(&log, format!("{secrets}\nthe last line"))?;
+    let (log, data_dir) = (
+        format!("--log-file={}", log.display()),
+        format!("--data-dir={}", cluster.data_dir().display()),
+    );
+    let arguments = ["report", "-", "--pod-logs", &log, &data_dir];
+    let report = explains(
+        &arguments,
+        &["leader", "== Certificate", "cannot log in", "the last line"],
+    )?;
+    for secret in secrets
+        .lines()
+        .filter(|line| line.len() > 16)
+        .chain(["hunter2"])
+    {
+        ensure!(!report.contains(secret), "{secret} is in {report}");
+    }
+    cluster.stop()?;
+    let report = xebec(&kubeconfig, &arguments)?;
+    contains(&report, "API: does not respond")?;
+    contains(&report, "the last line")
+}

@@ -1,0 +1,126 @@
+"""The page, on the cluster of workloads.yaml."""
+
+import json
+import re
+import tempfile
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
+
+from browser import DESKTOP, PHONE, chromium, expect, kubectl, open_section, shows, ui
+
+SCRIPT = "<script>alert(1)</script>"
+CONTENT = {
+    "Overview": ["leader", "node-1", "Insufficient memory"],
+    "Workloads": ["exited with code 3", '"missing" not found', "Available"],
+    "Pods": ["Running", "Pending"],
+    "Nodes": ["node-1", re.compile(r"\d%")],
+    "Volumes": ["unused", "5 MiB"],
+    "Events": [],
+    "Control plane": ["leader", "Saved", "apiserver", "Valid"],
+}
+
+
+def fits(page):
+    too_wide = "all => all.filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText)"
+    found = page.locator("html, .card").evaluate_all(too_wide)
+    assert not found, found
+
+
+def search(page, section, text):
+    open_section(page, section)
+    page.keyboard.press("/")
+    page.keyboard.insert_text(text)
+    expect(page.locator("tbody tr")).to_have_count(1)
+
+
+def shows_everything_by_keyboard(page):
+    for title, texts in CONTENT.items():
+        open_section(page, title)
+        shows(page, *texts)
+        fits(page)
+    search(page, "Events", "onerror")
+    shows(page, SCRIPT, "<img src=x", "<b>Bold</b>")
+    assert page.locator("main :is(script, img, b)").count() == 0
+    search(page, "Pods", "talker")
+    for key in ["Tab", "Tab", "Enter"]:
+        page.keyboard.press(key)
+    expect(page.locator(".log")).to_contain_text(SCRIPT)
+    fits(page)
+
+
+def is_live(page):
+    kubectl("exec deployment/talker -- cp /var/www/index.html /proc/1/fd/1")
+    shows(page, "Hello from xebec-example")
+    open_section(page, "Workloads")
+    focused = page.get_by_role("link", name="talker")
+    focused.focus()
+    kubectl("create job late --image=xebec-example:1 -- false")
+    expect(page.get_by_role("link", name="late")).to_be_visible()
+    expect(focused).to_be_focused()
+    kubectl("delete job late")
+    expect(page.get_by_role("link", name="late")).to_have_count(0)
+    expect(focused).to_be_focused()
+
+
+def rejects_strangers(page, link):
+    url, session = urlsplit(link), page.evaluate("localStorage.session")
+    own, used = ({"Authorization": f"Bearer {token}"} for token in [session, link.split("=")[1]])
+    logs = "/logs?namespace=default&container=main&previous=false&pod="
+    for method, path, headers, status in [
+        ("GET", "/rows", own, 200),
+        ("GET", "/rows", {}, 401),
+        ("GET", logs + "a", {}, 401),
+        ("GET", "/rows", used, 401),
+        ("POST", "/session", used, 401),
+        ("GET", "/rows", {**own, "Origin": "http://127.0.0.1:1"}, 403),
+        ("GET", "/rows", {**own, "Origin": "null"}, 403),
+        ("GET", "/rows", {**own, "Sec-Fetch-Site": "same-site"}, 403),
+        ("GET", "/", {"Host": f"other.example:{url.port}"}, 403),
+        ("GET", logs + "../secrets", own, 400),
+        ("GET", "/api/v1/secrets", own, 404),
+        ("DELETE", "/rows", own, 405),
+    ]:
+        connection = HTTPConnection(url.netloc)
+        connection.request(method, path, headers=headers)
+        assert connection.getresponse().status == status, (method, path, headers)
+        connection.close()
+    # To the browser this is another origin, which has no session.
+    page.goto(link.replace("127.0.0.1", "localhost"))
+    shows(page, "This link is not valid")
+
+
+def shows_a_tenant_only_their_own(page):
+    kubectl("create namespace tenant")
+    kubectl("-n tenant create serviceaccount viewer")
+    kubectl("-n tenant create rolebinding viewer --clusterrole=view --serviceaccount=tenant:viewer")
+    kubectl("-n tenant create deployment theirs --image=absent --replicas=0")
+    config = json.loads(kubectl("config view --raw -o json"))
+    config["users"][0]["user"] = {"token": kubectl("-n tenant create token viewer").strip()}
+    config["contexts"][0]["context"]["namespace"] = "tenant"
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(json.dumps(config), file=file, flush=True)
+        with ui(f"--kubeconfig={file.name}") as link:
+            page.goto(link)
+            shows(page, "Only the namespace tenant", "You may not see Nodes", "You may not see Masters")
+            open_section(page, "Workloads")
+            expect(page.locator("tbody a")).to_have_text(["theirs"])
+    shows(page, "does not respond", "theirs")
+
+
+with chromium() as page:
+    with ui() as link:
+        hosts, backgrounds = set(), set()
+        page.on("request", lambda request: hosts.add(urlsplit(request.url).netloc))
+        page.goto(link)
+        shows(page, "Overview")
+        assert "token" not in page.url
+        page.reload()
+        for size, scheme in [(DESKTOP, "light"), (PHONE, "dark")]:
+            page.set_viewport_size(size)
+            page.emulate_media(color_scheme=scheme)
+            shows_everything_by_keyboard(page)
+            backgrounds.add(page.evaluate("getComputedStyle(document.body).backgroundColor"))
+        assert len(backgrounds) == 2 and hosts == {urlsplit(link).netloc}, (backgrounds, hosts)
+        is_live(page)
+        rejects_strangers(page, link)
+    shows_a_tenant_only_their_own(page)

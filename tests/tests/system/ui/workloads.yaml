@@ -1,0 +1,66 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: talker}
+spec:
+  selector: {matchLabels: {app: talker}}
+  template:
+    metadata: {labels: {app: talker}}
+    spec:
+      containers:
+        - name: main
+          image: xebec-example:1
+          command: [sh, -c, 'echo "<script>alert(1)</script>"; exec serve']
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: crasher}
+spec:
+  selector: {matchLabels: {app: crasher}}
+  template:
+    metadata: {labels: {app: crasher}}
+    spec:
+      containers:
+        - name: main
+          image: xebec-example:1
+          command: [sh, -c, 'echo cannot log in with password=$WORD; exit 3']
+          env: [{name: WORD, value: hunter2}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: giant}
+spec:
+  selector: {matchLabels: {app: giant}}
+  template:
+    metadata: {labels: {app: giant}}
+    spec:
+      containers:
+        - name: main
+          image: xebec-example:1
+          resources: {requests: {memory: 100Ti}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: unmounted}
+spec:
+  selector: {matchLabels: {app: unmounted}}
+  template:
+    metadata: {labels: {app: unmounted}}
+    spec:
+      containers:
+        - name: main
+          image: xebec-example:1
+          volumeMounts: [{name: settings, mountPath: /settings}]
+      volumes: [{name: settings, configMap: {name: missing}}]
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: unused}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 5Mi}}}
+---
+apiVersion: v1
+kind: Event
+metadata: {name: markup}
+type: Warning
+reason: <b>Bold</b>
+message: <img src=x onerror=alert(1)>
+involvedObject: {kind: Role, namespace: default, name: <script>alert(1)</script>}
