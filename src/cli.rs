@@ -26,6 +26,7 @@ pub mod snapshot;
 pub mod state;
 pub mod ui;
 pub mod upgrade;
+pub mod witness;
 
 pub use parse::{parse, parse_flags, subcommand};
 
@@ -53,7 +54,7 @@ pub struct Cli {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Install a master or a node on this machine as a systemd service, and start it.
+    /// Install a master, a node or a witness on this machine as a systemd service, and start it.
     ///
     /// The flags are saved in /etc/xebec. Running it again adds flags to that configuration, and restarts the service only if
     /// something has changed.
@@ -80,6 +81,11 @@ pub enum Command {
     /// `xebec token create` on a master prints the token. It is needed only once: the node stores its certificates under --data-dir
     /// and renews them automatically.
     Agent(Box<AgentArgs>),
+    /// Run a witness: the third vote for two masters. It serves no API and runs no pods.
+    ///
+    /// It keeps a copy of the datastore, but no key that decrypts Secrets. `xebec token create --role witness` on a master prints
+    /// the token, which is needed only once.
+    Witness(Box<witness::WitnessArgs>),
     /// Run the datastore alone, as a drop-in etcd: etcd's v3 API, etcd's flags, variables and configuration file.
     ///
     /// Every flag can be given in etcd's syntax, as a variable such as ETCD_DATA_DIR (flags take precedence), or in etcd's
@@ -342,9 +348,9 @@ pub struct MemberArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum MemberCommand {
-    /// List the masters with their roles (leader, voter, learner) and addresses.
+    /// List the masters with their roles (leader, voter, learner, witness) and addresses.
     List,
-    /// Permanently remove a master, running or lost. Its process exits.
+    /// Permanently remove a master or the witness, running or lost. Its process exits.
     Remove {
         /// ID or name of the master.
         member: String,
@@ -361,6 +367,7 @@ pub enum MemberCommand {
 pub enum TokenRole {
     Agent,
     Server,
+    Witness,
 }
 
 /// How commands find the cluster.

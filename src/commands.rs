@@ -23,6 +23,7 @@ mod token;
 mod ui;
 mod uninstall;
 mod upgrade;
+mod witness;
 
 use anyhow::{Context, Result};
 
@@ -33,7 +34,9 @@ use crate::process;
 pub fn run(cli: Cli) -> Result<()> {
     // The only provider in this process; installing it can only fail if it is there already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    if let Command::Server(_) | Command::Agent(_) | Command::Store(_) = cli.command {
+    if let Command::Server(_) | Command::Agent(_) | Command::Store(_) | Command::Witness(_) =
+        cli.command
+    {
         process::raise_file_limit();
         process::lower_oom_score();
         crate::allocator::trim_periodically();
@@ -41,6 +44,7 @@ pub fn run(cli: Cli) -> Result<()> {
     match cli.command {
         Command::Server(args) => runtime()?.block_on(server::run(*args)),
         Command::Agent(args) => runtime()?.block_on(agent::run(*args)),
+        Command::Witness(args) => witness::run(&args),
         Command::Token(args) => runtime()?.block_on(token::run(args)),
         Command::Member(args) => runtime()?.block_on(member::run(args)),
         Command::Store(args) => runtime()?.block_on(store::run(*args)),

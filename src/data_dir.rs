@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow};
 use crate::version::{self, Version};
 
 /// The directories that Xebec makes in a data directory.
-const PARTS: [&str; 2] = ["server", "agent"];
+const PARTS: [&str; 3] = ["server", "agent", "witness"];
 const VERSION: &str = "version";
 /// A process that was killed has ended within this.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -56,16 +56,16 @@ pub struct DataDisk {
 impl DataDisk {
     /// `config` is the process's `--config`.
     pub fn new(service: Service, config: Option<&Path>, data_dir: &Path) -> Self {
-        let is_server = service == Service::SERVER;
         let is_installed = config.is_some_and(|config| config == service.config_file());
         Self {
             data_dir: data_dir.to_owned(),
-            file: data_dir.join(match is_server {
-                true => "server/store/store.json",
-                false => "agent/pki/ca.crt",
+            file: data_dir.join(match service {
+                Service::WITNESS => "witness/store/store.json",
+                Service::SERVER => "server/store/store.json",
+                _ => "agent/pki/ca.crt",
             }),
             // A master's API does not wait for its node's volumes.
-            volumes: (!is_server).then(|| data_dir.join(VOLUMES)),
+            volumes: (service == Service::AGENT).then(|| data_dir.join(VOLUMES)),
             record: is_installed.then(|| service.data_dir_record()),
         }
     }

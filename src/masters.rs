@@ -7,7 +7,7 @@
 //! holds the same files, encrypted with the server token (`stored_keys`); a CA rotation replaces them there (`certificates`, ADR
 //! 0033). Each master keeps a heartbeat under a lease (`heartbeat`), from which the leader writes the endpoints of
 //! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former
-//! masters.
+//! masters. A `witness` is a member that has none of those files.
 
 mod bundle;
 mod certificates;
@@ -17,6 +17,7 @@ mod endpoint;
 mod fencing;
 mod heartbeat;
 mod join;
+mod join_client;
 mod member;
 pub mod metrics;
 mod node_name;
@@ -27,6 +28,7 @@ pub mod settings;
 mod staging;
 mod stored_keys;
 mod versions;
+pub mod witness;
 
 pub use bundle::complete as complete_take_over;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
@@ -35,7 +37,7 @@ pub use endpoint::Masters;
 pub use fencing::{Fenced, notify_of_reset, successor};
 pub use heartbeat::{keep_heartbeat, keep_watching as watch_heartbeats};
 pub use join::begin;
-pub use member::{Member, await_majority, ended, open, reset, warn_about_two};
+pub use member::{Member, await_majority, ended, open, reset, socket_address, warn_about_two};
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};
 pub use stored_keys::{adopt, keep_bundle, keep_watching as watch_keys};

@@ -1,4 +1,4 @@
-//! The systemd services of a master and of a node: their files, and what systemd says of them.
+//! The systemd services of a master, a node and a witness: their files, and what systemd says of them.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,11 @@ impl Service {
         role: "agent",
         unit: include_str!("../packaging/systemd/xebec-agent.service"),
     };
-    pub const ALL: [Self; 2] = [Self::SERVER, Self::AGENT];
+    pub const WITNESS: Self = Self {
+        role: "witness",
+        unit: include_str!("../packaging/systemd/xebec-witness.service"),
+    };
+    pub const ALL: [Self; 3] = [Self::SERVER, Self::AGENT, Self::WITNESS];
 
     /// Those that this machine is configured for.
     pub fn configured() -> impl Iterator<Item = Self> {

@@ -8,6 +8,7 @@ use clap::{ArgAction, ArgMatches, Args, Command, Subcommand};
 use serde_json::{Map, Value};
 
 use super::node_agent::NodeArgs;
+use super::witness::WitnessArgs;
 use super::{AgentArgs, DATA_DIR, ServerArgs};
 use crate::service::Service;
 
@@ -18,6 +19,8 @@ pub enum Role {
     Server(Box<ServerArgs>),
     /// A node, with the flags of `xebec agent`.
     Agent(Box<AgentArgs>),
+    /// A witness, with the flags of `xebec witness`.
+    Witness(Box<WitnessArgs>),
 }
 
 impl Role {
@@ -25,6 +28,7 @@ impl Role {
         match self {
             Role::Server(_) => Service::SERVER,
             Role::Agent(_) => Service::AGENT,
+            Role::Witness(_) => Service::WITNESS,
         }
     }
 
@@ -32,14 +36,16 @@ impl Role {
         match self {
             Role::Server(args) => &args.data_dir,
             Role::Agent(args) => &args.data_dir,
+            Role::Witness(args) => &args.data_dir,
         }
     }
 
-    /// None for a master that runs no pods.
+    /// None for a machine that runs no pods.
     pub fn node(&self) -> Option<&NodeArgs> {
         match self {
             Role::Server(args) => (!args.disable_agent).then_some(&args.agent),
             Role::Agent(args) => Some(&args.agent),
+            Role::Witness(_) => None,
         }
     }
 
@@ -48,6 +54,7 @@ impl Role {
         match self {
             Role::Server(args) => args.address_search(),
             Role::Agent(args) => args.address_search(),
+            Role::Witness(args) => args.address_search(),
         }
     }
 
@@ -56,6 +63,7 @@ impl Role {
         match self {
             Role::Server(args) => args.join.as_deref(),
             Role::Agent(args) => Some(&args.server),
+            Role::Witness(args) => args.join.as_deref(),
         }
     }
 
@@ -63,6 +71,7 @@ impl Role {
         let token = match self {
             Role::Server(args) => &args.token,
             Role::Agent(args) => &args.token,
+            Role::Witness(args) => &args.token,
         };
         token.as_deref().filter(|token| !token.is_empty())
     }
@@ -72,6 +81,7 @@ impl Role {
         let marker = match self {
             Role::Server(_) => "server/store",
             Role::Agent(_) => "agent/pki/ca.crt",
+            Role::Witness(_) => "witness/store",
         };
         self.data_dir().join(marker).exists()
     }
@@ -93,7 +103,7 @@ pub struct InstallArgs {
 }
 
 #[derive(Args, Debug, Clone)]
-#[command(override_usage = "xebec check [server|agent] [FLAGS]")]
+#[command(override_usage = "xebec check [server|agent|witness] [FLAGS]")]
 pub struct CheckArgs {
     #[command(subcommand)]
     pub role: Role,

@@ -29,10 +29,11 @@ pub fn parse(
         Command::Server(args) => Some(&mut args.agent),
         Command::Agent(args) => Some(&mut args.agent),
         Command::Install(InstallArgs { role, .. }) | Command::Check(CheckArgs { role }) => {
-            Some(match role {
-                Role::Server(args) => &mut args.agent,
-                Role::Agent(args) => &mut args.agent,
-            })
+            match role {
+                Role::Server(args) => Some(&mut args.agent),
+                Role::Agent(args) => Some(&mut args.agent),
+                Role::Witness(_) => None,
+            }
         }
         _ => None,
     };
@@ -52,7 +53,7 @@ pub fn parse_flags(
     }
     let name = arguments.get(1).and_then(|name| name.to_str());
     match (name, file_of(&arguments)) {
-        (Some("server" | "agent"), Some(file)) => {
+        (Some("server" | "agent" | "witness"), Some(file)) => {
             Ok(Cli::from_arg_matches(&with_file(arguments, 1, &file)?)?)
         }
         (Some("install" | "check"), file) => parse_with_role(arguments, file),

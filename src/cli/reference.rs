@@ -8,8 +8,8 @@ const INTRODUCTION: &str = "# Commands, flags and configuration
 
 <!-- Generated from src/cli.rs: UPDATE_EXPECT=1 cargo test --bin xebec reference -->
 
-`xebec server`, `agent` and `store` take every flag also from the YAML file that `--config` names, without the dashes. The installed
-service reads `/etc/xebec/server.yaml` or `agent.yaml`. A flag on the command line wins.
+`xebec server`, `agent`, `witness` and `store` take every flag also from the YAML file that `--config` names, without the dashes. The installed
+service reads `/etc/xebec/server.yaml`, `agent.yaml` or `witness.yaml`. A flag on the command line wins.
 
 ```yaml
 advertise-address: 192.0.2.11
@@ -71,7 +71,7 @@ fn section(page: &mut String, parent: &str, command: &Command) {
         about.trim_end().trim_end_matches('.')
     );
     // `install server` and its like have the flags of the command that they name.
-    let is_role = parent != "xebec" && matches!(command.get_name(), "server" | "agent");
+    let is_role = parent != "xebec" && matches!(command.get_name(), "server" | "agent" | "witness");
     if is_role {
         *page += &format!(
             "\nIt takes the flags of [xebec {0}](#xebec-{0}).\n",

@@ -77,7 +77,9 @@ async fn all(
     cluster: &ClusterArgs,
     client: &Client,
 ) -> Result<Vec<(String, Option<Certificates>)>> {
-    let masters = member::list(client).await?.members;
+    let mut masters = member::list(client).await?.members;
+    // It has no certificate of the cluster CA.
+    masters.retain(|member| !member.witness);
     let asked = masters.into_iter().map(|master| async move {
         let ask = async {
             let client = cluster.client_of(master.api_url.as_deref()?).await.ok()?;
@@ -95,6 +97,13 @@ async fn all(
 async fn rotate(cluster: &ClusterArgs, client: &Client) -> Result<()> {
     let mut missed = Vec::new();
     for master in member::list(client).await?.members {
+        if master.witness {
+            println!(
+                "{}: restart this witness to reissue its certificate",
+                master.name
+            );
+            continue;
+        }
         let issued = async {
             let url = master.api_url.as_deref().context("the master is down")?;
             let client = cluster.client_of(url).await?;

@@ -77,6 +77,7 @@ fn address(role: &Role) -> Vec<PreflightFailure> {
             args.advertise_address.is_some() || !args.bind_address.is_unspecified(),
         ),
         Role::Agent(args) => ("--node-ip", args.node_ip.is_some()),
+        Role::Witness(args) => ("--advertise-address", args.advertise_address.is_some()),
     };
     if let Role::Server(args) = role
         && let Err(error) = crate::masters::settings::expected(args)

@@ -22,6 +22,7 @@ pub async fn run(HaltArgs { data_dir, purge }: HaltArgs) -> Result<()> {
     if purge {
         node::wipe(&data_dir)
             .and_then(|()| node::remove_tree(&data_dir.join("server")))
+            .and_then(|()| node::remove_tree(&data_dir.join("witness")))
             .with_context(|| format!("cannot delete the data in {}", data_dir.display()))?;
     }
     Ok(())

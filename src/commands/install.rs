@@ -91,6 +91,10 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     set_token(service, None)?;
     match role {
         Role::Server(args) => greet(args).await,
+        Role::Witness(_) => {
+            println!("This witness has joined; `xebec status` on a master shows it.");
+            Ok(())
+        }
         Role::Agent(_) => {
             println!("This node has joined; `kubectl get nodes` shows it.");
             Ok(())

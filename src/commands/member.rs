@@ -36,6 +36,10 @@ pub struct Member {
     pub version: Option<String>,
     pub votes: bool,
     pub leads: bool,
+    #[serde(default)]
+    pub witness: bool,
+    /// What a witness reports; none if it has no heartbeat.
+    pub problems: Option<Vec<health::Problem>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -48,9 +52,17 @@ pub struct Own {
     pub snapshots: Option<crate::backups::Report>,
 }
 
+impl Members {
+    pub fn has_witness(&self) -> bool {
+        self.members.iter().any(|member| member.witness)
+    }
+}
+
 impl Member {
     pub fn role(&self) -> &'static str {
         match (self.leads, self.votes, self.name.is_empty()) {
+            (true, ..) if self.witness => "witness, leader",
+            (_, true, _) if self.witness => "witness",
             (true, ..) => "leader",
             (_, true, _) => "voter",
             (_, _, true) => "unstarted",
@@ -69,10 +81,14 @@ pub async fn run(args: MemberArgs) -> Result<()> {
     let members = match &args.command {
         MemberCommand::List => list(&client).await?,
         MemberCommand::Remove { member } => {
+            let before = list(&client).await?;
             let left = remove(&client, member).await?;
-            println!(
-                "Master {member} was removed, and its process exits. Delete its Node with `kubectl delete node`."
-            );
+            match before.has_witness() && !left.has_witness() {
+                true => println!("Witness {member} was removed, and its process exits."),
+                false => println!(
+                    "Master {member} was removed, and its process exits. Delete its Node with `kubectl delete node`."
+                ),
+            }
             left
         }
         MemberCommand::Promote { member } => {

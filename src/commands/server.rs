@@ -261,6 +261,7 @@ async fn start(
         living: living.clone(),
         versions: versions.clone(),
         snapshots,
+        pki: pki.clone(),
         store: store.clone(),
         server: server.to_owned(),
     };
@@ -375,6 +376,10 @@ fn monitor_disk(store: &Store, server: &Path, health: &Health, lifetime: &Lifeti
 }
 
 fn watch_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
+    let signer = masters::witness::keep_signing(store.clone(), pki.clone(), health.clone());
+    lifetime
+        .tasks
+        .spawn(lifetime.shutdown.clone().run_until_cancelled_owned(signer));
     let (store, server) = (store.clone(), server.to_owned());
     let watch_keys = move || masters::watch_keys(store.clone(), server.clone(), pki.clone());
     let check = health.check("master-keys", TASK_FIX);

@@ -24,6 +24,8 @@ const NAME_PREFIX: &str = "bootstrap-token-";
 const AGENT_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The group that may become a master and is given the cluster's keys.
 const SERVER_GROUP: &str = "system:bootstrappers:xebec:masters";
+/// The group that may become the witness, which is given none of them.
+const WITNESS_GROUP: &str = "system:bootstrappers:xebec:witnesses";
 
 pub async fn run(args: TokenArgs) -> Result<()> {
     let client = args.cluster.client().await?;
@@ -55,6 +57,7 @@ async fn print_hint(cluster: &ClusterArgs, role: TokenRole) -> Result<()> {
         let command = match role {
             TokenRole::Agent => "agent --server",
             TokenRole::Server => "server --join",
+            TokenRole::Witness => "witness --join",
         };
         eprintln!("On the new machine, run: xebec install {command} https://{api} --token TOKEN");
     }
@@ -101,6 +104,7 @@ fn secret(
     let group = match role {
         TokenRole::Agent => AGENT_GROUP,
         TokenRole::Server => SERVER_GROUP,
+        TokenRole::Witness => WITNESS_GROUP,
     };
     let mut data = BTreeMap::from([
         ("token-id", token.id.clone()),

@@ -70,8 +70,12 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     if purge {
         // Only empty ones go.
         let _ = [Path::new(CONFIG_DIR), &data_dir].map(std::fs::remove_dir);
+        let forget = match service {
+            Service::WITNESS => "xebec member remove",
+            _ => "kubectl delete node",
+        };
         println!(
-            "{name} and its data were removed. If the cluster still exists, run: kubectl delete node NAME"
+            "{name} and its data were removed. If the cluster still exists, run: {forget} NAME"
         );
     } else {
         println!(
@@ -93,7 +97,7 @@ async fn leave_cluster(data_dir: &Path) -> Result<()> {
     if masters
         .members
         .iter()
-        .all(|master| master.id == *own || !master.votes)
+        .all(|master| master.id == *own || !master.votes || master.witness)
     {
         return Ok(());
     }

@@ -17,6 +17,7 @@ use futures::{StreamExt, stream};
 
 use crate::cli::upgrade::UpgradeArgs;
 use crate::poll::until;
+use crate::service::Service;
 use crate::version;
 use change::Change;
 use health::Cluster;
@@ -151,7 +152,11 @@ async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
 
 async fn prepare_rollback(args: &UpgradeArgs, changes: &[Change<'_>]) -> Result<()> {
     let mut remotes = changes.iter().map(|change| change.remote);
-    if !args.no_snapshot && remotes.clone().any(|remote| remote.machine.is_master) {
+    if !args.no_snapshot
+        && remotes
+            .clone()
+            .any(|remote| remote.machine.service == Service::SERVER)
+    {
         let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
         let (remote, url) = found.context(
             "a snapshot needs a master with a --store-client-port; use --no-snapshot to continue without one",

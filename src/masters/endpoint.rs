@@ -1,8 +1,9 @@
 //! The API under `/xebec/masters`: a master joins with POST, masters are listed with GET, removed with DELETE. Who may do
-//! so is RBAC's matter: tokens of masters may join, administrators may do the rest.
+//! so is RBAC's matter: tokens of masters may join, those of witnesses only at `witness` below it,
+//! administrators may do the rest.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
@@ -17,7 +18,8 @@ use tokio::sync::watch;
 
 use super::bundle::Bundle;
 use super::join::{JoinRequest, JoinResponse};
-use super::{PATH, encryption};
+use super::member::peer_url;
+use super::{PATH, encryption, witness};
 use crate::backups;
 use crate::join_token::BootstrapToken;
 
@@ -31,6 +33,7 @@ pub struct Masters {
     pub store: Store,
     /// `DATA_DIR/server`
     pub server: PathBuf,
+    pub pki: pki::Pki,
     pub living: LivingMasters,
     pub versions: super::Versions,
     /// None if they are turned off.
@@ -47,6 +50,7 @@ impl Extension for Masters {
         let parts: Vec<&str> = request.rest.split('/').filter(|p| !p.is_empty()).collect();
         match (request.method, parts.as_slice()) {
             (&Method::POST, []) => self.join(&request).await,
+            (&Method::POST, ["witness"]) => self.join_witness(&request).await,
             // As this master knows them: without a majority as well.
             (&Method::GET, []) => {
                 let members = self.store.members(false).await.map_err(status)?;
@@ -54,6 +58,7 @@ impl Extension for Masters {
             }
             (&Method::DELETE, [member]) => {
                 let id = self.find(member).await?;
+                self.check_not_last(id)?;
                 let left = self.store.member_remove(id).await.map_err(status)?;
                 Ok(self.list(&left))
             }
@@ -86,6 +91,8 @@ impl Masters {
                 "version": self.versions.of(&member.name).map(|version| version.to_string()),
                 "votes": self.store.has_vote(member.id),
                 "leads": own.leader == Some(member.id),
+                "witness": self.store.is_witness(member.id),
+                "problems": witness::problems(&self.store, member.id),
             })
         });
         json!({
@@ -100,6 +107,17 @@ impl Masters {
                 "snapshots": self.snapshots.as_ref().map(|report| report.borrow().clone()),
             },
         })
+    }
+
+    fn check_not_last(&self, id: u64) -> Result<(), Status> {
+        let members = self.store.status().members;
+        match members
+            .iter()
+            .all(|member| member.id == id || self.store.is_witness(member.id))
+        {
+            true => Err(refused("the last master cannot be removed")),
+            false => Ok(()),
+        }
     }
 
     /// The member of that id, or of that name.
@@ -132,27 +150,11 @@ impl Masters {
         }
         super::settings::check_join(&master.settings, &self.server)
             .map_err(|error| refused(error.to_string()))?;
-        let own = self.store.status().member_id;
-        if self
-            .members()
-            .await?
-            .iter()
-            .any(|member| member.id == own && member.peer_urls.is_empty())
-        {
-            return Err(refused(
-                "this master accepts no peers: it runs with --store-peer-port 0",
-            ));
-        }
         super::node_name::check(&self.store, &master.name, request.headers).await?;
-        let members = self.add(&master).await?;
+        let members = self.add(&master.name, &master.peer_url, false).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
         let encrypted =
             encryption::encrypt(&secret, &bundle.to_json()).map_err(Status::internal_error)?;
-        let named = members.into_iter().flat_map(|member| {
-            let name = member.name;
-            let urls = member.peer_urls.into_iter();
-            urls.map(move |url| (name.clone(), url))
-        });
         tracing::info!(
             name = master.name,
             peer_url = master.peer_url,
@@ -161,19 +163,80 @@ impl Masters {
         super::warn_about_two(&self.store);
         let response = JoinResponse {
             encrypted: hex::encode(encrypted),
-            members: named.collect(),
+            members: peer_urls(members),
         };
         serde_json::to_value(response).map_err(Status::internal_error)
     }
 
-    /// Adds the master, or takes it as the one that was added before and was interrupted.
-    async fn add(&self, master: &JoinRequest) -> Result<Vec<Member>, Status> {
-        let members = self.members().await?;
-        let at_url = |member: &&Member| member.peer_urls.contains(&master.peer_url);
+    /// The response holds nothing secret.
+    async fn join_witness(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
+        let witness::JoinRequest {
+            name,
+            address,
+            request,
+        } = serde_json::from_slice(&request.body)
+            .map_err(|error| Status::bad_request(error.to_string()))?;
+        if name.is_empty() || address.ip().is_unspecified() || address.port() == 0 {
+            return Err(Status::bad_request(
+                "a witness needs a --node-name, and an --advertise-address that masters can connect to",
+            ));
+        }
+        if let Some(why) = self.versions.require(&witness::SINCE, "witnesses") {
+            return Err(refused(why));
+        }
+        let certificate = self
+            .pki
+            .sign_witness(&request, address.ip(), SystemTime::now());
+        let certificate = certificate.map_err(|error| Status::bad_request(error.to_string()))?;
+        let members = self
+            .add(&name, &peer_url(address.ip(), address.port()), true)
+            .await?;
+        tracing::info!(name, %address, "a witness is joining");
+        super::warn_about_two(&self.store);
+        let response = witness::JoinResponse {
+            certificate,
+            ca: self.pki.peer_ca_pem().to_owned(),
+            members: peer_urls(members),
+        };
+        serde_json::to_value(response).map_err(Status::internal_error)
+    }
+
+    /// Adds the member, or takes it as the one that was added before and was interrupted.
+    async fn add(&self, name: &str, url: &str, is_witness: bool) -> Result<Vec<Member>, Status> {
+        let (members, own) = (self.members().await?, self.store.status().member_id);
+        if members
+            .iter()
+            .any(|member| member.id == own && member.peer_urls.is_empty())
+        {
+            return Err(refused(
+                "this master accepts no peers: it runs with --store-peer-port 0",
+            ));
+        }
+        let at_url = |member: &&Member| member.peer_urls.iter().any(|its| its == url);
         let held = members.iter().find(at_url);
-        let held = held.or_else(|| members.iter().find(|member| member.name == master.name));
+        let held = held.or_else(|| members.iter().find(|member| member.name == name));
+        let witness = members
+            .iter()
+            .find(|member| self.store.is_witness(member.id));
+        if let Some(witness) = witness {
+            let resumes = is_witness && witness.name.is_empty() && at_url(&witness);
+            if resumes {
+                return Ok(members);
+            }
+            if is_witness || held.is_some_and(|held| held.id == witness.id) {
+                return Err(refused(format!(
+                    "there is a witness {:?} already, at {}; to replace it, first run `xebec member remove {:x}`",
+                    witness.name,
+                    witness.peer_urls.join(", "),
+                    witness.id
+                )));
+            }
+        }
         match held {
             None => {}
+            Some(_) if is_witness => {
+                return Err(refused("a master has this name or address: choose another"));
+            }
             Some(member) if member.name.is_empty() => return Ok(members),
             Some(member) if runs(member).await => {
                 return Err(refused(format!(
@@ -202,10 +265,23 @@ impl Masters {
                     .map_err(status)?;
             }
         }
-        let urls = vec![master.peer_url.clone()];
-        let added = self.store.member_add(urls, false).await;
+        let urls = vec![url.to_owned()];
+        let added = match is_witness {
+            true => self.store.member_add_witness(urls).await,
+            false => self.store.member_add(urls, false).await,
+        };
         added.map(|(_, members)| members).map_err(status)
     }
+}
+
+/// Name and peer URL of each.
+fn peer_urls(members: Vec<Member>) -> Vec<(String, String)> {
+    let named = members.into_iter().flat_map(|member| {
+        let name = member.name;
+        let urls = member.peer_urls.into_iter();
+        urls.map(move |url| (name.clone(), url))
+    });
+    named.collect()
 }
 
 /// The secret of the token that the request came with.

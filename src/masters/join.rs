@@ -6,17 +6,15 @@
 //! Upstream: `cmd/kubeadm/app/cmd/phases/join`.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use atomic_file::write_private;
-use http::header::CONTENT_TYPE;
-use kube::config::AuthInfo;
 use pki::CA_RETIRED;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, knows_ca};
+use super::join_client::{MASTER, ask};
 use super::member::{Member, peer_url};
 use super::{encryption, rejoin, reset, staging, stored_keys};
 use crate::cli::ServerArgs;
@@ -24,9 +22,6 @@ use crate::join_token::JoinToken;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
 pub const FILE: &str = "joined.json";
-/// How often a cluster that cannot decide is asked again, and the first wait; each further one is twice as long.
-const ATTEMPTS: u32 = 5;
-const FIRST_RETRY: Duration = Duration::from_secs(1);
 
 /// What a master that wants to join says of itself.
 #[derive(Debug, Serialize, Deserialize)]
@@ -174,8 +169,6 @@ pub async fn join(
         "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it"
     );
     let first = first.trim_end_matches('/');
-    // Nothing secret is sent before this has found the cluster that the token names.
-    let ca = node::cluster_ca(first, &token.ca_hash).await?;
     let request = JoinRequest {
         name: member.name.to_owned(),
         peer_url: peer_url(member.advertise_address, member.peer_port),
@@ -183,7 +176,7 @@ pub async fn join(
     };
     let node_key = (!args.disable_agent).then(|| node::NodeKey::open(&args.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());
-    let response = ask(first, &ca, token, &request, node_key).await?;
+    let response: JoinResponse = ask(&MASTER, first, token, &request, node_key).await?;
     let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;
     let bundle = Bundle::from_json(&encryption::decrypt(&token.bootstrap.secret, &encrypted)?)?;
     ensure!(
@@ -200,64 +193,4 @@ pub async fn join(
     joined.write(server)?;
     tracing::info!(cluster = first, "joining as an additional master");
     Ok(joined)
-}
-
-/// Asks until the cluster can decide: it may be electing, or have another master that joins.
-async fn ask(
-    first: &str,
-    ca: &str,
-    token: &JoinToken,
-    request: &JoinRequest,
-    node_key: Option<String>,
-) -> Result<JoinResponse> {
-    let mut config = kube::Config::new(first.parse().context("--join")?);
-    config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
-    config.auth_info = AuthInfo {
-        token: Some(token.bootstrap.to_string().into()),
-        ..AuthInfo::default()
-    };
-    if let Some(key) = node_key {
-        let header = (super::node_name::HEADER.parse()?, key.parse()?);
-        config.headers.push(header);
-    }
-    let client = kube::Client::try_from(config)?;
-    let body = serde_json::to_vec(request)?;
-    let mut delay = FIRST_RETRY;
-    for _ in 0..ATTEMPTS {
-        match ask_once(&client, body.clone()).await {
-            Err(kube::Error::Api(status)) if status.code == 503 => {
-                tracing::info!(reason = status.message, retry_in = ?delay, "cannot join as a master yet; retrying");
-                tokio::time::sleep(delay).await;
-                delay *= 2;
-            }
-            response => return response.map_err(|error| explained(first, error)),
-        }
-    }
-    let last = ask_once(&client, body).await;
-    last.map_err(|error| explained(first, error))
-}
-
-async fn ask_once(client: &kube::Client, body: Vec<u8>) -> Result<JoinResponse, kube::Error> {
-    let request = http::Request::post(super::PATH)
-        .header(CONTENT_TYPE, "application/json")
-        .body(body)
-        .map_err(kube::Error::HttpError)?;
-    client.request(request).await
-}
-
-/// What a person is notified of a rejection.
-fn explained(first: &str, error: kube::Error) -> anyhow::Error {
-    match error {
-        kube::Error::Api(status) if status.code == 401 => anyhow::anyhow!(
-            "the cluster does not know this token: it is wrong, was deleted or has expired; create a new one with `xebec token \
-             create --role server`"
-        ),
-        kube::Error::Api(status) if status.code == 403 => anyhow::anyhow!(
-            "this token is not for masters: create one with `xebec token create --role server`"
-        ),
-        kube::Error::Api(status) => {
-            anyhow::anyhow!("the cluster refuses this master: {}", status.message)
-        }
-        other => anyhow::Error::new(other).context(format!("{first} does not respond")),
-    }
 }

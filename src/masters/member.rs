@@ -23,6 +23,11 @@ pub fn peer_url(address: IpAddr, port: u16) -> String {
     format!("https://{}", SocketAddr::new(address, port))
 }
 
+/// The address in such a URL.
+pub fn socket_address(url: &str) -> Option<SocketAddr> {
+    url.strip_prefix("https://")?.parse().ok()
+}
+
 /// The member's settings from the flags.
 pub struct Member<'a> {
     pub name: &'a str,
@@ -172,9 +177,18 @@ pub fn warn_about_two(store: &Store) {
     let status = store.status();
     let voters = status.members.iter().filter(|member| !member.is_learner);
     if voters.count() == 2 {
-        tracing::warn!(
-            "the cluster has two masters: it loses quorum when either fails; add a third one"
-        );
+        match status
+            .members
+            .iter()
+            .any(|member| store.is_witness(member.id))
+        {
+            true => tracing::warn!(
+                "the cluster has one master and a witness: it loses quorum when either fails; add a second master"
+            ),
+            false => tracing::warn!(
+                "the cluster has two masters: it loses quorum when either fails; add a third one, or a witness"
+            ),
+        }
     }
 }
 

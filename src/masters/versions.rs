@@ -117,7 +117,11 @@ impl Versions {
         let is_member = |name: &str| {
             let status = self.store.status();
             let mut members = status.members.iter();
-            members.any(|member| member.name == name && member.id != status.member_id)
+            members.any(|member| {
+                member.name == name
+                    && member.id != status.member_id
+                    && !self.store.is_witness(member.id)
+            })
         };
         let (name, (_, has)) = older.find(|(name, _)| is_member(name))?;
         Some(format!(

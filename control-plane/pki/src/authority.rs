@@ -263,14 +263,14 @@ fn check_authority(der: &CertificateDer<'_>, key: &KeyPair) -> Result<(), NotACa
     Ok(())
 }
 
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der)
         .ok()
         .map(|(_, certificate)| certificate)
 }
 
 /// When the first certificate of a PEM text expires, in seconds since 1970.
-fn end_of(pem: &str) -> Option<u64> {
+pub(super) fn end_of(pem: &str) -> Option<u64> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let end = parse(&der)?.validity().not_after.timestamp();
     end.try_into().ok()

@@ -18,6 +18,7 @@ mod signer;
 mod store_pki;
 mod tls;
 mod token_keys;
+mod witness;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,7 @@ pub use rotation_status::RotationStatus;
 pub use signer::{CertificateUsage, CsrSummary, SignRequest, Signer, parse_csr};
 pub use store_pki::StoreTls;
 pub use token_keys::{KeyError, TokenKeys};
+pub use witness::{WitnessKey, not_after};
 
 /// What the certificates must say about this server.
 #[derive(Clone, Debug, PartialEq, Eq)]

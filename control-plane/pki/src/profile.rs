@@ -125,6 +125,14 @@ impl Profile {
         }
     }
 
+    /// The same for a witness.
+    pub(super) fn witness(address: IpAddr) -> Self {
+        let mut profile = Self::client("peer", "etcd-witness", None);
+        profile.sans.push(address.to_string());
+        profile.usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        profile
+    }
+
     /// The certificate that the store presents to clients of etcd's API.
     pub(super) fn store_server(config: &PkiConfig) -> Self {
         Self {

@@ -21,6 +21,12 @@ pub fn of(role: &Role) -> Vec<(&'static str, IpAddr, u16)> {
             ("store-client-port", own, args.store_client_port),
         ]);
     }
+    if let Role::Witness(args) = role {
+        let own = args
+            .advertise_address
+            .or_else(|| args.address_search().find());
+        ports.push(("store-peer-port", own.unwrap_or(any), args.store_peer_port));
+    }
     if let Some(node) = role.node() {
         ports.extend([
             ("kubelet-port", any, node.kubelet.port),

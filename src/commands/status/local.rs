@@ -16,6 +16,7 @@ pub struct Local {
     report: Option<Report>,
     /// The machine has a node and no master.
     is_agent: bool,
+    is_witness: bool,
     has_problems: bool,
 }
 
@@ -33,6 +34,8 @@ impl Local {
         }
         let has = |part: &str| cluster.data_dir.join(part).exists();
         let report = health_socket::ask(&cluster.data_dir).await;
+        let is_witness =
+            !has("server") && (has("witness") || is_default && installed == Some(Service::WITNESS));
         let is_agent = match &report {
             Some(report) => report.master.is_none(),
             None => {
@@ -41,30 +44,37 @@ impl Local {
         };
         match &report {
             Some(Report { name, master, node }) => {
-                for (role, found) in [("master", master), ("node", node)] {
+let member = if is_witness { "witness" } else { "master" };
+for (role, found) in [(member, master), ("node", node)] {
                     let who = format!("{role} {name}");
                     found.iter().flatten().for_each(|p| problems.add(&who, p));
                 }
             }
             // With a kubeconfig the question is about its cluster, of which this machine need not be part.
             None if is_agent && cluster.kubeconfig.is_none() => add_healthz(problems).await,
+None if is_witness && cluster.kubeconfig.is_none() => problems.add("this witness", "it does not respond. Fix: see `systemctl status xebec-witness` and `journalctl -u xebec-witness`"),
             None => {}
         }
         Self {
             report,
             is_agent,
+            is_witness,
             has_problems: !problems.0.is_empty(),
         }
     }
 
     /// Whether there is no kubeconfig, and a reason for that.
     pub fn expects_no_api(&self, cluster: &ClusterArgs) -> bool {
-        let is_agent = self.is_agent && cluster.kubeconfig.is_none();
-        !cluster.path().exists() && (is_agent || self.has_problems)
+        let has_no_api = (self.is_agent || self.is_witness) && cluster.kubeconfig.is_none();
+        !cluster.path().exists() && (has_no_api || self.has_problems)
     }
 
     pub fn summary(&self) -> &'static str {
         match (self.is_agent, self.has_problems) {
+            (_, false) if self.is_witness => {
+                "Witness: healthy. `xebec status` on a master shows the cluster."
+            }
+            (_, true) if self.is_witness => "Witness: not healthy",
             (true, false) => "Node: healthy. `xebec status` on a master shows the cluster.",
             (true, true) => "Node: not healthy",
             (false, _) => "API: not started",

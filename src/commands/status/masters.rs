@@ -61,6 +61,8 @@ pub async fn ask(cluster: &ClusterArgs, client: &Client) -> Result<Vec<Master>> 
     let (own, port) = (&members.own.id, cluster.port().await?);
     let asked = members.members.into_iter().map(|member| async move {
         let report = async {
+            // A witness has no API to ask. This shows only if the list has no report of it.
+            ensure!(!member.witness, "it has no heartbeat");
             let client = match member.id == *own {
                 true => client.clone(),
                 false => cluster.client_of(&api_url(&member, port)?).await?,
@@ -109,6 +111,7 @@ pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
                     None => "off".to_owned(),
                 },
             ],
+            Err(_) if member.problems.is_some() => Default::default(),
             Err(_) => ["<none>", "", "", ""].map(str::to_owned),
         };
         let version = member.version.as_deref().unwrap_or_default();
@@ -129,7 +132,15 @@ pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
 impl Master {
     pub(super) fn add_problems(&self, problems: &mut Problems) {
         let Member { id, name, .. } = &self.member;
-        let who = format!("master {}", if name.is_empty() { id } else { name });
+        let role = if self.member.witness {
+            "witness"
+        } else {
+            "master"
+        };
+        let who = format!("{role} {}", if name.is_empty() { id } else { name });
+        if let Some(reported) = &self.member.problems {
+            return reported.iter().for_each(|p| problems.add(&who, p));
+        }
         let (own, readyz) = match &self.report {
             Ok(report) => report,
             Err(error) => {

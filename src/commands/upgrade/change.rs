@@ -20,7 +20,7 @@ impl Change<'_> {
     pub fn order(&self) -> (bool, bool) {
         let machine = self.remote.machine;
         (
-            machine.is_master == (self.to.version < self.from.version),
+            machine.votes() == (self.to.version < self.from.version),
             machine.leads,
         )
     }
@@ -67,7 +67,7 @@ impl Change<'_> {
             })
             .await
         };
-        if self.remote.machine.is_master && serve(true).await.is_ok() {
+        if self.remote.machine.votes() && serve(true).await.is_ok() {
             serve(false)
                 .await
                 .context("restarting it could break quorum")?;

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use kube::Client;
 use serde_json::Value;
 
+use crate::commands::member;
 use crate::version::Version;
 
 const V0_2: Version = Version::new(0, 2, 0);
@@ -78,6 +79,9 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
             let resource = path.rsplit('/').next().unwrap_or(path);
             lost.push(format!("{resource} ({count})"));
         }
+    }
+    if is_lost(&V0_3) && member::list(client).await?.has_witness() {
+        lost.push("a witness".to_owned());
     }
     let flags = SETTINGS_SINCE
         .into_iter()

@@ -14,15 +14,36 @@ use serde_json::Value;
 
 use crate::cli::ClusterArgs;
 use crate::commands::{member, status};
+use crate::masters::socket_address;
+use crate::service::Service;
 
 pub struct Machine {
     pub name: String,
     pub address: IpAddr,
-    pub is_master: bool,
+    pub service: Service,
     pub leads: bool,
     pub has_node: bool,
     /// Where a master serves etcd's API.
     pub store_url: Option<String>,
+}
+
+impl Machine {
+    /// Whether quorum counts on it.
+    pub fn votes(&self) -> bool {
+        self.service != Service::AGENT
+    }
+
+    fn of_witness(member: member::Member) -> Result<Self> {
+        let address = member.peer_urls.iter().find_map(|url| socket_address(url));
+        Ok(Self {
+            address: address.context("the witness has no address")?.ip(),
+            name: member.name,
+            service: Service::WITNESS,
+            leads: false,
+            has_node: false,
+            store_url: None,
+        })
+    }
 }
 
 pub struct Cluster {
@@ -36,7 +57,7 @@ impl Cluster {
     pub async fn find(args: &ClusterArgs, skipped: &[String]) -> Result<Self> {
         let client = args.client().await?;
         let mut members = member::list(&client).await?.members;
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.sort_by(|a, b| (a.witness, &a.name).cmp(&(b.witness, &b.name)));
         let mut nodes = status::nodes(&client).await?;
         for name in skipped {
             let is_known = members.iter().any(|member| member.name == *name)
@@ -46,6 +67,10 @@ impl Cluster {
         nodes.retain(|node| runs_xebec(node) && !skipped.contains(&node.name_any()));
         let (mut machines, mut masters) = (Vec::new(), Vec::new());
         for member in members {
+            if member.witness {
+                machines.push(Machine::of_witness(member)?);
+                continue;
+            }
             let url = member.api_url.with_context(|| {
                 format!(
                     "the master {} is down: start it, or run `xebec member remove {}`",
@@ -54,11 +79,10 @@ impl Cluster {
             })?;
             masters.push((member.name.clone(), args.client_of(&url).await?));
             machines.push(Machine {
-                address: url
-                    .trim_start_matches("https://")
-                    .parse::<std::net::SocketAddr>()?
+                address: socket_address(&url)
+                    .context("a master has no address")?
                     .ip(),
-                is_master: true,
+                service: Service::SERVER,
                 leads: member.leads,
                 has_node: nodes
                     .extract_if(.., |node| node.name_any() == member.name)
@@ -74,7 +98,7 @@ impl Cluster {
                 address: address_of(&node)
                     .with_context(|| format!("the node {name} has no InternalIP"))?,
                 name,
-                is_master: false,
+                service: Service::AGENT,
                 leads: false,
                 has_node: true,
                 store_url: None,
@@ -91,8 +115,21 @@ impl Cluster {
         Ok(select_ok(asked).await?.0)
     }
 
-    /// These masters serve current data, and vote.
+    /// These masters serve current data, and vote. The witness, if it is meant, has caught up.
     pub async fn masters_serve(&self, which: impl Fn(&str) -> bool) -> Result<()> {
+        let voters = || self.machines.iter().filter(|machine| machine.votes());
+        if let Some(witness) =
+            voters().find(|one| one.service == Service::WITNESS && which(&one.name))
+        {
+            let members = member::list(&self.client().await?).await?.members;
+            let is_well =
+                |member: &member::Member| member.problems.as_ref().is_some_and(Vec::is_empty);
+            ensure!(
+                members.iter().any(is_well),
+                "the witness {} is not healthy: see `xebec status`",
+                witness.name
+            );
+        }
         let asked =
             self.masters
                 .iter()
@@ -102,7 +139,7 @@ impl Cluster {
                         .await
                         .with_context(|| format!("the master {name}"))?;
                     let members = member::list(client).await?.members;
-                    let is_whole = members.len() == self.masters.len()
+                    let is_whole = members.len() == voters().count()
                         && members.iter().all(|member| member.votes);
                     ensure!(is_whole, "a master is joining or leaving");
                     let is_announced = members

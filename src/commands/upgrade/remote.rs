@@ -69,12 +69,7 @@ fn with_keepalive(command: &str) -> String {
 
 impl Remote<'_> {
     fn spawn(self, step: &[&str], input: Stdio) -> Result<Child> {
-        let role = if self.machine.is_master {
-            "server"
-        } else {
-            "agent"
-        };
-        let words = [&[STEPS, "xebec", role], step].concat();
+        let words = [&[STEPS, "xebec", self.machine.service.role], step].concat();
         let words: Vec<_> = words.into_iter().map(quoted).collect();
         let mut line = format!(
             "exec $([ $(id -u) = 0 ] || echo sudo -n) sh -c {}",

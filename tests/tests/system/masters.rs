@@ -6,3 +6,4 @@ mod join;
 mod kubeadm;
 mod snapshots;
 mod with_nodes;
+mod witness;

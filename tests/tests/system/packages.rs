@@ -45,6 +45,7 @@ impl Packages {
             for file in [
                 "bin/xebec",
                 "xebec-agent.service",
+                "xebec-witness.service",
                 "man1/xebec-upgrade.1.gz",
                 "completions/xebec",
                 "hello.yaml",

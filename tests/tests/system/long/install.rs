@@ -6,6 +6,7 @@ mod procedures;
 mod rpm;
 mod tutorial;
 mod upgrade;
+mod witness;
 
 use std::collections::BTreeSet;
 use std::time::Instant;

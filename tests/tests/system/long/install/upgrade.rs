@@ -10,6 +10,22 @@ use crate::packages::Packages;
 pub const CONTAINERS: &str =
     "get pods -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'";
 
+/// Lets root on `first` log in to these machines.
+pub fn allow_ssh(first: &FreshMachine, machines: &[&FreshMachine]) -> Result<()> {
+    let key =
+        first.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")?;
+    for machine in machines {
+        machine.run(&format!(
+            "mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"
+        ))?;
+        first.run(&format!(
+            "ssh-keyscan {} >>.ssh/known_hosts",
+            machine.host.address
+        ))?;
+    }
+    Ok(())
+}
+
 pub fn there_and_back(
     reader: &mut Reader,
     packages: &Packages,
@@ -20,18 +36,10 @@ pub fn there_and_back(
         &first.fail("xebec upgrade xebec_*.deb")?,
         "--ssh sets the command that connects to machines",
     )?;
-    let key =
-        first.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")?;
+    allow_ssh(first, &machines)?;
     for machine in machines {
         // The last release may need it to find its address.
         machine.run("ip route add default dev eth0")?;
-        machine.run(&format!(
-            "mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"
-        ))?;
-        first.run(&format!(
-            "ssh-keyscan {} >>.ssh/known_hosts",
-            machine.host.address
-        ))?;
     }
     let containers = first.kubectl(CONTAINERS)?;
     contains(&first.run("xebec upgrade xebec_*.deb")?, "already")?;

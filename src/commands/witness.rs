@@ -1,0 +1,81 @@
+//! `xebec witness`: a member of the masters' store, and nothing else.
+
+use std::future::pending;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use health::{Check, Health};
+use raft_store::Store;
+
+use crate::cli::witness::WitnessArgs;
+use crate::data_disk::DataDisk;
+use crate::masters::Versions;
+use crate::masters::witness::{Heartbeat, JOIN_AGAIN, Joined, quorum_check};
+use crate::process::{StopSignals, notify_ready, notify_stopping};
+use crate::service::Service;
+use crate::{data_dir, health_socket, logging, machine};
+
+pub fn run(args: &WitnessArgs) -> Result<()> {
+    logging::init(&args.log)?;
+    for other in ["server", "agent"].map(|part| args.data_dir.join(part)) {
+        ensure!(
+            !other.exists(),
+            "{} exists: a witness needs a --data-dir of its own",
+            other.display()
+        );
+    }
+    // The store has threads of its own.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .context("cannot start the runtime")?
+        .block_on(serve(args))
+}
+
+async fn serve(args: &WitnessArgs) -> Result<()> {
+    let mut signals = StopSignals::install()?;
+    let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
+    let (health, folder) = (Health::default(), args.data_dir.join("witness"));
+    let quorum = quorum_check(&health);
+    quorum.pending("this witness is starting");
+    let _socket = health_socket::serve(&args.data_dir, &name, Some(health.clone()), None);
+    let open = async {
+        let disk = DataDisk::new(Service::WITNESS, args.config.as_deref(), &args.data_dir);
+        disk.wait(&health).await;
+        let used = data_dir::open(&args.data_dir, "witness")?;
+        let joined = Joined::begin(args, name, &folder, &health).await?;
+        let store = joined.open(&folder).await?;
+        disk.record();
+        anyhow::Ok((used, joined.name, store))
+    };
+    let (_used, name, store) = tokio::select! {
+        opened = open => opened?,
+        () = signals.received() => return Ok(()),
+    };
+    let vote = async {
+        let mut heartbeat = Heartbeat::new(&store, &name, &folder, &health)?;
+        let outcome = tokio::select! {
+            () = heartbeat.run(&quorum) => Ok(()),
+            refused = announce(&store, &name, &health, &quorum) => refused,
+            why = store.ended() => Err(anyhow!("{why}. To use this machine again, {JOIN_AGAIN}")),
+            () = signals.received() => Ok(()),
+        };
+        notify_stopping();
+        heartbeat.end().await;
+        outcome
+    };
+    let outcome = vote.await;
+    store.shutdown().await;
+    outcome
+}
+
+/// Reports readiness once it votes and has caught up. Returns only if the masters' version is too far from its own.
+async fn announce(store: &Store, name: &str, health: &Health, quorum: &Check) -> Result<()> {
+    while !quorum.passes() {
+        health.changed_from(&health.problems()).await;
+    }
+    let _versions = Versions::negotiate(store, name, health).await?;
+    notify_ready();
+    tracing::info!("xebec witness is ready");
+    pending().await
+}

@@ -1,0 +1,132 @@
+//! The witness's health checks, and the key under a lease by which masters know them. It is renewed only while the witness
+//! keeps up with the leader.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use health::{Check, Health};
+use raft_store::{Error, LeaseGrantRequest, PutRequest, RequestOp, Store, TxnRequest};
+use tokio::time::{sleep, timeout};
+
+use super::certificate::Certificate;
+use super::{CERTIFICATES, JOIN_AGAIN, REPORTS, Report, key, read};
+use crate::masters::versions;
+
+pub(super) const PERIOD: Duration = Duration::from_secs(2);
+const TTL_SECONDS: i64 = 6;
+const QUORUM: &str = "quorum";
+
+/// Passes while the witness votes and has caught up.
+pub fn quorum_check(health: &Health) -> Check {
+    health.check(QUORUM, "wait, and see the log")
+}
+
+pub struct Heartbeat {
+    store: Store,
+    id: u64,
+    name: String,
+    health: Health,
+    certificate: Certificate,
+    lease: Option<i64>,
+    written: Option<Report>,
+}
+
+impl Heartbeat {
+    pub fn new(store: &Store, name: &str, folder: &Path, health: &Health) -> Result<Self> {
+        Ok(Self {
+            store: store.with_reserve(),
+            id: store.status().member_id,
+            name: name.to_owned(),
+            health: health.clone(),
+            certificate: Certificate::load(folder, health)?,
+            lease: None,
+            written: None,
+        })
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(&mut self, quorum: &Check) {
+        let disk = self.health.check(
+            "disk",
+            "delete files on it until 80 MiB and 320 inodes are free",
+        );
+        loop {
+            match self.store.disk_status().is_low {
+                true => disk.fail("the disk of the data directory is full"),
+                false => disk.pass(),
+            }
+            match self.beat().await {
+                Ok(()) if !self.store.is_witness(self.id) => quorum.fail_with_fix(
+                    "a master of version 0.2 has made this witness an ordinary member, which keeps leadership",
+                    format_args!("upgrade that master, then {JOIN_AGAIN}"),
+                ),
+                Ok(()) if self.store.has_vote(self.id) => quorum.pass(),
+                Ok(()) => quorum.pending("this witness has no vote yet"),
+                Err(error) => quorum.fail_with_fix(
+                    format_args!("no leader keeps this witness up to date: {error}"),
+                    format_args!("start the masters, and open the peer port in both directions; after a restore or reset, {JOIN_AGAIN}"),
+                ),
+            }
+            sleep(PERIOD).await;
+        }
+    }
+
+    /// Lets the masters know at once that it is gone. If that fails, the lease expires.
+    pub async fn end(self) {
+        if let Some(lease) = self.lease {
+            let _ = timeout(PERIOD, self.store.lease_revoke(lease)).await;
+        }
+    }
+
+    async fn beat(&mut self) -> Result<(), Error> {
+        let issued =
+            || String::from_utf8(read(&self.store, CERTIFICATES, self.id)?.value.into()).ok();
+        let request = self.certificate.renew(issued);
+        self.store.read_index().await?;
+        let lease = self.renew_lease().await?;
+        let mut problems = self.health.problems();
+        // A report that arrives has disproved it.
+        problems.retain(|problem| problem.check != QUORUM);
+        let report = Report { problems, request };
+        if self.written.as_ref() != Some(&report) {
+            let put = PutRequest {
+                key: key(REPORTS, self.id),
+                value: serde_json::to_vec(&report).expect("texts are JSON").into(),
+                lease,
+                ..PutRequest::default()
+            };
+            let success = [put, versions::record(&self.name)]
+                .map(RequestOp::Put)
+                .into();
+            // A write that fails may take effect all the same.
+            self.written = None;
+            self.store
+                .txn(TxnRequest {
+                    success,
+                    ..TxnRequest::default()
+                })
+                .await?;
+            self.written = Some(report);
+        }
+        Ok(())
+    }
+
+    async fn renew_lease(&mut self) -> Result<i64, Error> {
+        if let Some(lease) = self.lease {
+            match self.store.lease_keep_alive(lease).await {
+                Ok(renewed) if renewed.ttl > 0 => return Ok(lease),
+                Ok(_) | Err(Error::LeaseNotFound) => self.written = None,
+                Err(error) => return Err(error),
+            }
+        }
+        let granted = self
+            .store
+            .lease_grant(LeaseGrantRequest {
+                id: 0,
+                ttl: TTL_SECONDS,
+            })
+            .await?;
+        Ok(*self.lease.insert(granted.id))
+    }
+}

@@ -1,0 +1,170 @@
+//! How a witness joins, and opens its member of the store. A join that was interrupted is repeated whole.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use atomic_file::write_private;
+use health::Health;
+use pki::WitnessKey;
+use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store};
+use serde::{Deserialize, Serialize};
+
+use super::certificate;
+use crate::cli::witness::WitnessArgs;
+use crate::join_token::JoinToken;
+use crate::machine;
+use crate::masters::join_client::{WITNESS, ask};
+use crate::masters::member::peer_url;
+
+/// The fix for a witness whose data is of no use any more.
+pub const JOIN_AGAIN: &str = "replace this witness: `xebec member remove` it if it is listed, delete DATA_DIR/witness, and join with a new token";
+/// Below `DATA_DIR/witness`; written last.
+const FILE: &str = "joined.json";
+/// Nobody reads or watches here.
+const BLOCK_CACHE_BYTES: usize = 1 << 20;
+const WATCH_RING_BYTES: usize = 64 << 10;
+
+#[derive(Serialize, Deserialize)]
+pub struct JoinRequest {
+    pub name: String,
+    pub address: SocketAddr,
+    /// PKCS#10 in PEM.
+    pub request: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct JoinResponse {
+    pub certificate: String,
+    /// That of the store's members.
+    pub ca: String,
+    /// Name and peer URL of every member.
+    pub members: Vec<(String, String)>,
+}
+
+/// As whom it has joined.
+#[derive(Serialize, Deserialize)]
+pub struct Joined {
+    pub name: String,
+    address: SocketAddr,
+    members: Vec<(String, String)>,
+}
+
+impl Joined {
+    /// Joins, unless `folder` shows that it has.
+    pub async fn begin(
+        args: &WitnessArgs,
+        name: String,
+        folder: &Path,
+        health: &Health,
+    ) -> Result<Self> {
+        let token = args.token.as_deref().filter(|token| !token.is_empty());
+        let has_store = folder.join("store/store.json").exists();
+        if let Some(joined) = Self::read(folder)?.filter(|_| has_store || token.is_none()) {
+            joined.check_flags(args)?;
+            machine::wait_until_assigned(joined.address.ip(), "--advertise-address", health).await;
+            return Ok(joined);
+        }
+        let (master, token) = args.join.as_deref().zip(token).context(
+            "a new witness needs --join https://MASTER:6443 and --token: create one with `xebec token create --role witness` on a master",
+        )?;
+        let token: JoinToken = token.parse().context("--token")?;
+        let (address, key) = (usable_address(args, health).await?, WitnessKey::generate()?);
+        let request = JoinRequest {
+            name,
+            address,
+            request: key.request.clone(),
+        };
+        let response: JoinResponse = ask(
+            &WITNESS,
+            master.trim_end_matches('/'),
+            &token,
+            &request,
+            None,
+        )
+        .await?;
+        let pem = key
+            .with_certificate(&response.certificate)
+            .context("the join response is malformed")?;
+        write_private(&folder.join(certificate::FILE), pem)?;
+        write_private(&folder.join(certificate::CA_FILE), response.ca)?;
+        let joined = Self {
+            name: request.name,
+            address,
+            members: response.members,
+        };
+        write_private(&folder.join(FILE), serde_json::to_vec(&joined)?)?;
+        tracing::info!(cluster = master, "joining as a witness");
+        Ok(joined)
+    }
+
+    fn read(folder: &Path) -> Result<Option<Self>> {
+        let path = folder.join(FILE);
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", path.display()))
+    }
+
+    /// The address is in its certificate, which only a member that masters reach can renew.
+    fn check_flags(&self, args: &WitnessArgs) -> Result<()> {
+        let Self { name, address, .. } = self;
+        for (flag, is_same) in [
+            (
+                "--node-name",
+                args.node_name.as_ref().is_none_or(|given| given == name),
+            ),
+            (
+                "--advertise-address",
+                args.advertise_address
+                    .is_none_or(|given| given == address.ip()),
+            ),
+            ("--store-peer-port", args.store_peer_port == address.port()),
+        ] {
+            ensure!(
+                is_same,
+                "{flag}: this witness has joined as {name} at {address}; to change that, {JOIN_AGAIN}"
+            );
+        }
+        Ok(())
+    }
+
+    pub async fn open(&self, folder: &Path) -> Result<Store> {
+        let mut config = Config::new(folder.join("store"));
+        config.name.clone_from(&self.name);
+        config.bootstrap = Bootstrap::Existing {
+            members: self.members.clone(),
+        };
+        config.peer_urls = vec![peer_url(self.address.ip(), self.address.port())];
+        config.listen_peer_urls = config.peer_urls.clone();
+        config.peer_tls = PeerTls {
+            cert_file: Some(folder.join(certificate::FILE)),
+            key_file: Some(folder.join(certificate::FILE)),
+            trusted_ca_file: Some(folder.join(certificate::CA_FILE)),
+            client_cert_auth: true,
+        };
+        config.block_cache_bytes = BLOCK_CACHE_BYTES;
+        config.watch_ring_bytes = WATCH_RING_BYTES;
+        Store::open(config).await.map_err(|error| match error {
+            OpenError::Removed { .. } | OpenError::NotAdded { .. } => {
+                anyhow!("{error}; {JOIN_AGAIN}")
+            }
+            error => error.into(),
+        })
+    }
+}
+
+/// Tried before the cluster counts on it.
+async fn usable_address(args: &WitnessArgs, health: &Health) -> Result<SocketAddr> {
+    let address = match args.advertise_address {
+        Some(address) => address,
+        None => machine::wait_for_address(&args.address_search(), health).await,
+    };
+    machine::wait_until_assigned(address, "--advertise-address", health).await;
+    let address = SocketAddr::new(address, args.store_peer_port);
+    std::net::TcpListener::bind(address)
+        .with_context(|| format!("--store-peer-port: cannot listen on {address}"))?;
+    Ok(address)
+}
