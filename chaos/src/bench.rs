@@ -5,7 +5,9 @@ mod connection;
 mod cpu;
 mod custom;
 mod definitions;
+mod fleet;
 mod kubeconfig;
+mod masters;
 mod measure;
 mod policy;
 mod protobuf;
@@ -13,6 +15,7 @@ mod schedule;
 mod side_by_side;
 pub mod store;
 mod watch;
+mod watch_events;
 mod webhook;
 
 use std::time::Duration;
@@ -21,6 +24,7 @@ use clap::Subcommand;
 
 pub use connection::Connection;
 pub use kubeconfig::Kubeconfig;
+pub use watch_events::WatchEvents;
 
 /// How long a server gets to end by itself. An instrumented build writes its profile only then.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -29,6 +33,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 pub enum Bench {
     /// Any Kubernetes API server: verbs, watch fan-out, scheduling, a webhook, policies, custom resources.
     Api(api::ApiArgs),
+    /// Any control plane: simulated nodes, on which Deployments and Services are created, rolled and removed.
+    Fleet(fleet::FleetArgs),
     /// Any servers of etcd's v3 API, one beside the other: puts, gets, ranges, transactions, watches, churn.
     Store(store::StoreArgs),
 }
@@ -36,6 +42,7 @@ pub enum Bench {
 pub async fn run(bench: Bench) -> anyhow::Result<()> {
     match bench {
         Bench::Api(args) => api::run(args).await,
+        Bench::Fleet(args) => fleet::run(args).await,
         // One thread of its own: the load generator shall leave the machine to the servers.
         Bench::Store(args) => tokio::task::spawn_blocking(|| store::run(args)).await?,
     }

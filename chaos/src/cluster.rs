@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::bench::Kubeconfig;
 use crate::bench::store::Client;
-pub use api::{Api, Lines};
+pub use api::Api;
 pub use masters::{API_PORT, leader};
 pub use member::Member;
 pub use network::{Drop, Network, can_delay};

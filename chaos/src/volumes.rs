@@ -96,7 +96,7 @@ pub async fn provisioned(cluster: &Cluster, master: usize, name: &str) -> Result
     let claim = objects::claim_of(name);
     let made = async {
         loop {
-            let line = lines.next().await?.context("the stream ended")?;
+            let line: Json = lines.next().await?.context("the stream ended")?;
             ensure!(line["type"] != "ERROR", "{line}");
             if line["object"]["spec"]["claimRef"]["name"] == *claim {
                 return Ok(());

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -12,6 +11,7 @@ use serde_json::{Value, json};
 use super::api::{Setting, delete_all};
 use super::connection::Connection;
 use super::measure::{Row, run_all, timed};
+use super::watch_events::WatchEvents;
 
 const NODES: &str = "/api/v1/nodes";
 const PODS: &str = "/api/v1/namespaces/bench/pods";
@@ -94,27 +94,13 @@ struct Spec {
 }
 
 /// Reads the watch until so many different pods have a node.
-async fn count_bound(
-    mut response: hyper::Response<hyper::body::Incoming>,
-    pods: usize,
-) -> Result<()> {
+async fn count_bound(response: hyper::Response<hyper::body::Incoming>, pods: usize) -> Result<()> {
     let mut bound = std::collections::HashSet::new();
-    let mut buffer = Vec::new();
-    while let Some(frame) = response.body_mut().frame().await {
-        let Ok(data) = frame?.into_data() else {
-            continue;
-        };
-        buffer.extend_from_slice(&data);
-        let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else {
-            continue;
-        };
-        for event in serde_json::Deserializer::from_slice(&buffer[..end]).into_iter() {
-            let Event { object: pod } = event.context("the watch event has no pod")?;
-            if pod.spec.node_name.is_some() {
-                bound.insert(pod.metadata.name);
-            }
+    let mut events = WatchEvents::new(response);
+    while let Some(Event { object: pod }) = events.next().await? {
+        if pod.spec.node_name.is_some() {
+            bound.insert(pod.metadata.name);
         }
-        buffer.drain(..=end);
         if bound.len() >= pods {
             return Ok(());
         }

@@ -1,24 +1,14 @@
 //! `bench api --start`: servers take turns under one load, so that whatever else happens on the machine hits all of them.
 
-use std::fs::File;
-use std::process::Stdio;
-use std::time::Duration;
-
-use anyhow::{Context, Result};
-use tokio::process::Command;
+use anyhow::Result;
 
 use super::api::{self, ApiArgs};
+use super::masters::Masters;
 use super::measure::Row;
+use super::store::Start;
 use super::store::report::{median, row, table};
-use super::store::{Start, free_ports};
-use super::{Connection, Kubeconfig, STOP_LIMIT, cpu};
-use crate::stop::stop;
-use crate::wait::until;
-
-const START_LIMIT: Duration = Duration::from_secs(60);
 
 pub async fn run(args: ApiArgs) -> Result<()> {
-    std::fs::create_dir_all(&args.data_dir)?;
     let mut all = vec![Vec::new(); args.start.len()];
     for round in 0..usize::from(args.rounds) {
         // Each round begins with another server.
@@ -33,45 +23,10 @@ pub async fn run(args: ApiArgs) -> Result<()> {
 }
 
 async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
-    let folder = args
-        .data_dir
-        .join(format!("{}-{}", start.name, std::process::id()));
-    let log_path = args.data_dir.join(format!("{}.log", start.name));
-    let log = File::create(&log_path)?;
-    let ports = free_ports(2)?;
-    let server = Command::new(&start.program)
-        .args(["server", "--disable-agent", "--store-client-port=0"])
-        .args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"])
-        // A range for each of many thousand nodes.
-        .arg("--cluster-cidr=10.128.0.0/9")
-        .arg(format!("--https-port={}", ports[0]))
-        .arg(format!("--store-peer-port={}", ports[1]))
-        .arg("--data-dir")
-        .arg(&folder)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .kill_on_drop(true)
-        .spawn()
-        .with_context(|| format!("cannot start {}", start.program.display()))?;
-    let ready = until(START_LIMIT, async || {
-        let config = Kubeconfig::read(&folder.join("server/admin.kubeconfig"))?;
-        Connection::open(&config).await?.get("/readyz").await?;
-        Ok(config)
-    });
-    let config = ready
-        .await
-        .with_context(|| format!("see {}", log_path.display()))?;
-    let pid = server.id().context("the server has exited")?;
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
-    args.pid.push(pid);
-    for child in children.split_whitespace() {
-        args.pid.push(child.parse()?);
-    }
-    cpu::at_rest(&args.pid).await?;
-    let rows = api::measure(config, args).await;
-    stop(server, STOP_LIMIT).await?;
-    std::fs::remove_dir_all(&folder)?;
+    let masters = Masters::start(start, 1, &args.data_dir).await?;
+    args.pid.clone_from(&masters.pids);
+    let rows = api::measure(masters.configs[0].clone(), args).await;
+    masters.stop().await?;
     rows
 }
 

@@ -6,21 +6,13 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
-use hyper::body::Incoming;
-use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::bench::{Connection, Kubeconfig};
+use crate::bench::{Connection, Kubeconfig, WatchEvents};
 
 pub struct Api {
     config: Kubeconfig,
     connection: Option<Connection>,
-}
-
-/// Items of a watch are lines.
-pub struct Lines {
-    body: Incoming,
-    buffer: Vec<u8>,
 }
 
 impl Api {
@@ -86,16 +78,13 @@ impl Api {
         self.ok(Method::GET, path, "", limit).await
     }
 
-    pub async fn watch(&mut self, path: &str, limit: Duration) -> Result<Lines> {
+    pub async fn watch(&mut self, path: &str, limit: Duration) -> Result<WatchEvents> {
         let opened = async {
             let connection = self.connection().await?;
             let response = connection.send(Method::GET, path, "", Bytes::new()).await?;
             let status = response.status();
             anyhow::ensure!(status.is_success(), "{path}: {status}");
-            Ok(Lines {
-                body: response.into_body(),
-                buffer: Vec::new(),
-            })
+            Ok(WatchEvents::new(response))
         };
         let opened = timeout(limit, opened)
             .await
@@ -104,25 +93,5 @@ impl Api {
             self.connection = None;
         }
         opened
-    }
-}
-
-impl Lines {
-    /// The next event; none at the end.
-    pub async fn next(&mut self) -> Result<Option<Value>> {
-        loop {
-            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.buffer.drain(..=end).collect();
-                return Ok(Some(serde_json::from_slice(&line)?));
-            }
-            match self.body.frame().await {
-                None => return Ok(None),
-                Some(frame) => {
-                    if let Ok(data) = frame?.into_data() {
-                        self.buffer.extend_from_slice(&data);
-                    }
-                }
-            }
-        }
     }
 }

@@ -9,7 +9,8 @@ use hyper::Method;
 use tokio::time::sleep;
 
 use super::{CALL_LIMIT, Kube};
-use crate::cluster::{Api, Lines};
+use crate::bench::WatchEvents;
+use crate::cluster::Api;
 use crate::history::{Call, Operation, Outcome, Transaction};
 use crate::random::Random;
 
@@ -62,7 +63,7 @@ impl Masters {
         reply
     }
 
-    pub async fn watch(&mut self, path: &str) -> Result<Lines> {
+    pub async fn watch(&mut self, path: &str) -> Result<WatchEvents> {
         self.api.watch(path, CALL_LIMIT).await
     }
 

@@ -116,7 +116,7 @@ async fn serve_pods(masters: &mut Masters) -> Result<()> {
         .watch(&format!("{PODS}?watch=1&resourceVersion={version}"))
         .await?;
     while !masters.kube.stopping_pods.get() {
-        let line = timeout(SILENCE, lines.next())
+        let line: Json = timeout(SILENCE, lines.next())
             .await??
             .context("the stream ended")?;
         match line["type"].as_str() {

@@ -59,7 +59,7 @@ async fn follow(masters: &mut Masters, session: &mut Session) -> Result<()> {
             session.to_the_end = true;
             return Ok(());
         }
-        let line = timeout(SILENCE, lines.next())
+        let line: serde_json::Value = timeout(SILENCE, lines.next())
             .await??
             .context("the stream ended")?;
         let object = &line["object"];

@@ -40,7 +40,7 @@ async fn follow(api: &mut Api, bindings: &Bindings) -> Result<()> {
     let mut lines = api.watch(&path, CALL_LIMIT).await?;
     loop {
         let line = timeout(SILENCE, lines.next()).await??;
-        let line = line.context("the stream ended")?;
+        let line: Json = line.context("the stream ended")?;
         ensure!(line["type"] != "ERROR", "{line}");
         note(bindings, &line["object"]);
     }

@@ -14,7 +14,7 @@ use tests::{binary, contains};
 pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
     let directory = tempfile::tempdir()?;
     let mut chaos = Command::new(built("chaos")?);
-    chaos.args([command, "--data-dir"]);
+    chaos.args(command.split(' ')).arg("--data-dir");
     chaos.arg(directory.path().join("chaos")).args(flags);
     let output = chaos.output().context("chaos")?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -64,6 +64,24 @@ fn servers_of_a_benchmark_end_by_themselves() -> Result<()> {
         ensure!(code == "0\n", "{load}: the server ended with {code}");
     }
     Ok(())
+}
+
+#[test]
+fn a_small_fleet_is_created_rolled_and_removed_on_three_masters() -> Result<()> {
+    let plot = tempfile::NamedTempFile::new()?;
+    let start = format!("--start=xebec={}", binary()?.display());
+    let plot_flag = format!("--plot={}", plot.path().display());
+    let flags = [
+        &start,
+        &plot_flag,
+        "--masters=3",
+        "--size=6:60",
+        "--rest-seconds=0",
+    ];
+    let printed = run_chaos("bench fleet", &flags)?;
+    contains(&printed, "of 60 pods have their Event Scheduled")?;
+    contains(&printed, "all 6 nodes stayed Ready")?;
+    contains(&std::fs::read_to_string(plot)?, "xebec, 3 masters")
 }
 
 /// The checkers are worth something: in a store with a bug, each that exists for that bug finds it. That they find nothing
