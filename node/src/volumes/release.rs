@@ -29,5 +29,31 @@ pub(crate) fn release(folder: &Path) -> Result<(), MountError> {
 
 /// Disks are mounted at the agent's folder or at one of its parts, such as `agent/volumes`; all that pods need is deeper.
 fn is_for_pods(below: &Path) -> bool {
-    below.components().count() > 2 && !below.starts_with("server")
+    below.components().count() > 2
+        && !below.starts_with("server")
+        && below != Path::new("agent/containerd/root")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_disks_of_an_operator_stay_mounted() {
+        for disk in [
+            "agent",
+            "agent/volumes",
+            "agent/containerd/root",
+            "containerd/root",
+            "server/store/log",
+        ] {
+            assert!(!is_for_pods(Path::new(disk)), "{disk}");
+        }
+        for mount in [
+            "agent/kubelet/pods/u/volumes/v",
+            "agent/containerd/root/tmpmounts/m",
+        ] {
+            assert!(is_for_pods(Path::new(mount)), "{mount}");
+        }
+    }
 }
