@@ -256,7 +256,8 @@ impl Pods {
         }
         let span = span(&pod);
         let (sender, receiver) = watch::channel(desired);
-        let work = work(self.shared.clone(), receiver, wakers.clone(), rejection);
+        // Unboxed, the task would have room for it twice: as captured, and as awaited.
+        let work = work(self.shared.clone(), receiver, wakers.clone(), rejection).boxed();
         let (handles, stop) = (self.handles.clone(), self.stop.clone());
         let static_workers = spec::is_static(&pod).then(|| self.static_workers.clone());
         self.tasks.spawn(async move {
@@ -303,6 +304,7 @@ async fn work(
         if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
             return;
         }
+        drop(worker);
         tracing::error!("pod worker panicked; restarting it");
         tokio::time::sleep(PANIC_RESTART_DELAY).await;
     }

@@ -226,7 +226,7 @@ impl Task {
         loop {
             ticks.tick().await;
             let begun = Instant::now();
-            let outcome = self.once().await;
+            let outcome = Box::pin(self.once()).await;
             counter.count(outcome, begun.elapsed());
             let Some(success) = outcome else {
                 continue;

@@ -22,6 +22,7 @@ impl Pods {
         let api: Api<Pod> = Api::all(self.shared.client.clone());
         let selector = format!("spec.nodeName={}", self.shared.config.node_name);
         let stream = watcher(api, watcher::Config::default().fields(&selector))
+            .modify(compact)
             .backoff(WatchBackoff::default());
         let mut stream = std::pin::pin!(stream);
         let mut listed: Vec<Pod> = Vec::new();
@@ -117,6 +118,12 @@ impl Pods {
             .desired
             .send_modify(|desired| (desired.pod, desired.gone) = (pod, true));
     }
+}
+
+/// The node has no use for managed fields, and a clone has no spare capacity in its lists.
+fn compact(pod: &mut Pod) {
+    pod.metadata.managed_fields = None;
+    *pod = pod.clone();
 }
 
 /// Whether a worker must hear of the change: what the node itself wrote into the status is no news.

@@ -129,7 +129,7 @@ impl Task {
                 .filter(|_| status != accepted && self.uid.is_some())
                 .and_then(|s| patch(&self.written, s));
             if let Some(patch) = news {
-                if let Err(error) = self.send(patch).await {
+                if let Err(error) = Box::pin(self.send(patch)).await {
                     tracing::debug!(%error,  "failed to write the pod's status");
                     if self.object.has_changed().is_err() {
                         // Its worker has ended.

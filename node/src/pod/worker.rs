@@ -208,22 +208,10 @@ impl Worker {
     }
 
     /// Works until nothing of the pod is left.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(&mut self) {
         loop {
-            if self.desired.has_changed().unwrap_or(false) {
-                // Labels and annotations may be in a volume.
-                (self.mounted, self.is_saved) = (None, false);
-            }
-            let desired = self.desired.borrow_and_update().clone();
-            self.follow(&desired);
-            let begun = Instant::now();
-            let (operation, next) = if desired.ending() {
-                ("terminating", self.terminate(&desired).await)
-            } else {
-                ("sync", self.sync(&desired.pod).await)
-            };
-            metrics::pod_worked(operation, begun.elapsed());
-            let until = match next {
+            // Boxed: a pod at rest does not keep the memory of a round.
+            let until = match Box::pin(self.round()).await {
                 Next::Done => return,
                 Next::Again => continue,
                 Next::Wait(until) => until,
@@ -252,6 +240,23 @@ impl Worker {
                 () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
             }
         }
+    }
+
+    async fn round(&mut self) -> Next {
+        if self.desired.has_changed().unwrap_or(false) {
+            // Labels and annotations may be in a volume.
+            (self.mounted, self.is_saved) = (None, false);
+        }
+        let desired = self.desired.borrow_and_update().clone();
+        self.follow(&desired);
+        let begun = Instant::now();
+        let (operation, next) = if desired.ending() {
+            ("terminating", self.terminate(&desired).await)
+        } else {
+            ("sync", self.sync(&desired.pod).await)
+        };
+        metrics::pod_worked(operation, begun.elapsed());
+        next
     }
 
     /// Takes in the API's status when the API is first heard, and the node's decision to end the pod.
