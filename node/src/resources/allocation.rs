@@ -216,6 +216,14 @@ impl Allocations {
 
     /// Compares one pod's spec with what is free.
     fn decide(&self, state: &mut State, uid: &str) {
+        let Some(entry) = state.pods.get_mut(uid) else {
+            return;
+        };
+        let desired = defined(&entry.pod);
+        if same(&desired, &entry.allocation.allocated) {
+            entry.pending = None;
+            return;
+        }
         let complete = state.complete;
         let others = state.pods.iter().filter(|(other, _)| *other != uid);
         let used = others.fold(Amount::default(), |sum, (_, e)| {
@@ -230,11 +238,6 @@ impl Allocations {
         let Some(entry) = state.pods.get_mut(uid) else {
             return;
         };
-        let desired = defined(&entry.pod);
-        if same(&desired, &entry.allocation.allocated) {
-            entry.pending = None;
-            return;
-        }
         let allocated = with(&entry.pod, &entry.allocation.allocated);
         let fits = if let Some(why) = self.cpu_manager.forbids_resize(&allocated, &entry.pod) {
             Err(waiting("Infeasible", why))
