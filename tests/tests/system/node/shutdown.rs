@@ -7,9 +7,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Cluster, Kubectl, Process, binary, contains, eventually};
+use tests::{
+    Cluster, Kubectl, Machine, Network, Process, binary, contains, eventually, ready_nodes, token,
+};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -60,16 +62,26 @@ fn wait_for_pods(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// Starts the server again, and stops it while the system is in that state.
-fn stop_while(cluster: &Cluster, folder: &Path, state: &str) -> Result<()> {
+/// A PATH on which `systemctl` says that the system is in that state.
+fn path_with_state(folder: &Path, state: &str) -> Result<String> {
     let systemctl = folder.join("systemctl");
     std::fs::write(&systemctl, format!("#!/bin/sh\necho {state}\n"))?;
     std::fs::set_permissions(&systemctl, std::fs::Permissions::from_mode(0o755))?;
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH")?);
+    Ok(format!("{}:{}", folder.display(), std::env::var("PATH")?))
+}
+
+/// Starts the server again, and stops it while the system is in that state.
+fn stop_while(cluster: &Cluster, folder: &Path, state: &str) -> Result<()> {
     let mut command = Command::new(binary()?);
-    command.env("PATH", path).args(&cluster.arguments);
+    command
+        .env("PATH", path_with_state(folder, state)?)
+        .args(&cluster.arguments);
     let mut server = Process::start(&mut command, &cluster.log())?;
     wait_for_pods(&cluster.kubectl()?)?;
+    stop(&mut server)
+}
+
+fn stop(server: &mut Process) -> Result<()> {
     server.signal("TERM")?;
     eventually("the server has stopped", WAIT_TIMEOUT, || {
         let status = server.ended()?;
@@ -117,4 +129,86 @@ fn pods_stop_in_order_at_a_shutdown_and_come_back_with_their_data() -> Result<()
         contains(&once, "reason: Terminated")?;
         contains(&once, "reason: TerminationByKubelet")
     })
+}
+
+/// Three masters with nodes, on which the stop of the service is a shutdown. Each logs to `folder/NUMBER.log`.
+fn three_masters(network: &Network, folder: &Path) -> Result<Vec<Machine>> {
+    let path = path_with_state(folder, "stopping")?;
+    let mut masters: Vec<Machine> = Vec::new();
+    for number in 0..3 {
+        let host = network.host(10 + number)?;
+        let mut flags = vec![format!("--advertise-address={}", host.address)];
+        if let Some(first) = masters.first() {
+            let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+            flags.push(format!("--join=https://{}:6443", first.host.address));
+            flags.push(format!("--token={}", secret.trim()));
+        }
+        let mut master = Machine::prepare(
+            binary()?,
+            host,
+            "server",
+            &format!("master-{number}"),
+            &flags,
+        )?;
+        let mut command = master.host.command(&master.program);
+        command.env("PATH", &path).args(&master.arguments);
+        master.process = Some(Process::start(
+            &mut command,
+            &folder.join(format!("{number}.log")),
+        )?);
+        ready_nodes(&master.kubectl()?, masters.len() + 1)?;
+        masters.push(master);
+    }
+    Ok(masters)
+}
+
+fn leader(kubectl: &Kubectl) -> Result<usize> {
+    eventually("a master leads", WAIT_TIMEOUT, || {
+        let holder = kubectl
+            .run("get lease -n kube-system kube-scheduler -o jsonpath={.spec.holderIdentity}")?;
+        (0..3)
+            .find(|number| holder.starts_with(&format!("master-{number}")))
+            .context(holder)
+    })
+}
+
+#[test]
+fn a_leading_master_stops_its_pods_and_hands_over_at_a_shutdown() -> Result<()> {
+    let (network, directory) = (Network::new()?, tempfile::tempdir()?);
+    let folder = directory.path();
+    let mut masters = three_masters(&network, folder)?;
+    let first = leader(&masters[0].kubectl()?)?;
+    let kubectl = masters[(first + 1) % 3].kubectl()?;
+    let term = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [format!("master-{first}")]});
+    let preferred = json!([{"weight": 100, "preference": {"matchExpressions": [term]}}]);
+    let mut spec = pod("web", folder)["spec"].take();
+    spec["affinity"] =
+        json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
+    let labels = json!({"app": "web"});
+    let deployment = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}},
+    });
+    kubectl.run_with("apply -f -", &deployment.to_string())?;
+    let order = || std::fs::read_to_string(folder.join("order")).context("no pod has started");
+    eventually("the pod runs", WAIT_TIMEOUT, order)?;
+
+    let still_leads = leader(&kubectl)? == first;
+    stop(masters[first].process.as_mut().context("not running")?)?;
+    let log = std::fs::read_to_string(folder.join(format!("{first}.log")))?;
+    let (_, afterwards) = log
+        .split_once("all pods have stopped")
+        .context(log.clone())?;
+    match still_leads {
+        true => contains(afterwards, "transferred leadership")?,
+        false => println!("a busy machine has elected another leader before the shutdown"),
+    }
+    eventually(
+        "another master leads, and the pod runs elsewhere",
+        WAIT_TIMEOUT,
+        || {
+            ensure!(leader(&kubectl)? != first, "master-{first} holds the Lease");
+            contains(&order()?, "web-start\nweb-preStop\nweb-end\nweb-start")
+        },
+    )
 }
