@@ -67,8 +67,8 @@ pub use error::{Code, Error, WatchError};
 pub use metrics::Metrics;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use restore::{
-    NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, force_new_cluster,
-    restore, snapshot_status,
+    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember,
+    force_new_cluster, restore, restore_with, snapshot_status,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};

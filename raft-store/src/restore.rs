@@ -5,6 +5,7 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/bootstrap.go`.
 
+mod loader;
 mod stopped;
 
 use std::collections::BTreeMap;
@@ -23,9 +24,10 @@ use crate::mvcc::engine::{EngineError, WriteSet};
 use crate::raft::{
     LogId, MemberInfo, Membership, StoredMembership, list_members, log_id, save_applied,
 };
-use crate::snapshot::{self, SnapshotError, Summary};
+use crate::snapshot::{self, SnapshotError};
 use crate::{SnapshotStatus, limits};
 
+pub use loader::{Loader, restore_with};
 pub use stopped::{NewCluster, Predecessor, StoppedMember, force_new_cluster};
 
 /// Why a restore or a forced new cluster failed.
@@ -97,6 +99,19 @@ pub fn snapshot_status(path: &Path) -> Result<SnapshotStatus, SnapshotError> {
 
 /// Makes the data directory of one member of a new cluster from a snapshot file.
 pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError> {
+    build_aside(options, |aside| {
+        // The file is looked through first: a damaged one leaves no trace.
+        let summary = snapshot::verify(path, options.skip_hash_check)?;
+        let ids = NewIds::of(options, summary.header.cluster_id, summary.hash);
+        build(path, aside, options, &ids)
+    })
+}
+
+/// Has `build` make the data directory under another name, and renames it.
+fn build_aside<E: From<RestoreError>>(
+    options: &RestoreOptions,
+    build: impl FnOnce(&Path) -> Result<(), E>,
+) -> Result<(), E> {
     check_members(options)?;
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -108,7 +123,7 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,
     };
     if in_use {
-        return Err(RestoreError::DataDirInUse(data_dir.clone()));
+        return Err(RestoreError::DataDirInUse(data_dir.clone()).into());
     }
     let mut aside = data_dir.clone().into_os_string();
     aside.push(".restoring");
@@ -116,11 +131,7 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError
     if aside.exists() {
         fs::remove_dir_all(&aside).map_err(failed(&aside))?;
     }
-    // The file is looked through first: a damaged one leaves no trace.
-    let summary = snapshot::verify(path, options.skip_hash_check)?;
-    let ids = NewIds::of(options, &summary);
-    let made = build(path, &aside, options, &ids);
-    if let Err(error) = made {
+    if let Err(error) = build(&aside) {
         // What is left of it says by its name that it is unfinished.
         let _ = fs::remove_dir_all(&aside);
         return Err(error);
@@ -130,7 +141,8 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError
     let parent = parent.unwrap_or(Path::new("."));
     fs::File::open(parent)
         .and_then(|parent| parent.sync_all())
-        .map_err(failed(parent))
+        .map_err(failed(parent))?;
+    Ok(())
 }
 
 fn check_members(options: &RestoreOptions) -> Result<(), RestoreError> {
@@ -162,7 +174,7 @@ struct NewIds {
 }
 
 impl NewIds {
-    fn of(options: &RestoreOptions, summary: &Summary) -> Self {
+    fn of(options: &RestoreOptions, old_cluster: u64, state_hash: u32) -> Self {
         let hash = |what: &str, parts: &[&[u8]]| {
             let mut sum = Sha256::new();
             for part in [what.as_bytes(), options.initial_cluster_token.as_bytes()]
@@ -175,8 +187,8 @@ impl NewIds {
             let sum: [u8; 32] = sum.finalize().into();
             u64::from_le_bytes(sum[..8].try_into().expect("eight bytes")).max(1)
         };
-        let old = summary.header.cluster_id.to_le_bytes();
-        let state = summary.hash.to_le_bytes();
+        let old = old_cluster.to_le_bytes();
+        let state = state_hash.to_le_bytes();
         let members = options.initial_cluster.iter().map(|(name, urls)| {
             let mut urls = urls.clone();
             urls.sort();
@@ -204,6 +216,25 @@ fn build(
     let cache = limits::BLOCK_CACHE_BYTES;
     let (engine, summary) =
         snapshot::load(path, options.skip_hash_check, &data_dir.state(), cache)?;
+    let mut writes = WriteSet::default();
+    let predecessor = Predecessor {
+        cluster_id: summary.header.cluster_id,
+        members: list_members(summary.header.membership.membership()),
+    };
+    predecessor.save(&mut writes);
+    let applied = log_id(summary.header.term, summary.header.index);
+    found(&engine, writes, applied, &data_dir, options, ids)
+}
+
+/// Makes a state that is loaded that of a member of the new cluster.
+fn found(
+    engine: &Engine,
+    mut writes: WriteSet,
+    applied: LogId,
+    data_dir: &DataDir,
+    options: &RestoreOptions,
+    ids: &NewIds,
+) -> Result<(), RestoreError> {
     let members = options.initial_cluster.iter().map(|(name, urls)| {
         let info = MemberInfo {
             name: name.clone(),
@@ -212,8 +243,7 @@ fn build(
         };
         (ids.members[name], info)
     });
-    let applied = log_id(summary.header.term, summary.header.index);
-    let mut mvcc = Mvcc::load(&engine)?;
+    let mut mvcc = Mvcc::load(engine)?;
     mvcc.horizon.revision = mvcc
         .horizon
         .revision
@@ -222,15 +252,9 @@ fn build(
     if options.mark_compacted {
         mvcc.horizon.compacted = mvcc.horizon.revision;
     }
-    let mut writes = WriteSet::default();
     mvcc.save(&mut writes);
-    let predecessor = Predecessor {
-        cluster_id: summary.header.cluster_id,
-        members: list_members(summary.header.membership.membership()),
-    };
-    predecessor.save(&mut writes);
-    adopt_members(&engine, &mut writes, applied, members.collect())?;
-    LogStorage::found(&data_dir.log(), own, applied)?;
+    adopt_members(engine, &mut writes, applied, members.collect())?;
+    LogStorage::found(&data_dir.log(), ids.members[&options.name], applied)?;
     Ok(())
 }
 

@@ -12,7 +12,7 @@ mod load;
 mod receive;
 mod source;
 
-pub use file::{Summary, verify};
+pub use file::verify;
 pub use format::{Header, decode_foreign_block, encode_rows};
 pub use fuzzing::{fix_checksums, sample_file};
 pub use load::load;

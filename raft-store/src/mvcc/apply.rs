@@ -283,7 +283,7 @@ fn check_fence(view: &dyn Read, term: u64, fence: Option<&Fence>) -> Result<(), 
     }
 }
 
-fn number(value: i64) -> Vec<u8> {
+pub fn number(value: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(4);
     put_i64(&mut out, value);
     out

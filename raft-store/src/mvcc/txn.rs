@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::engine::{EngineError, Family, Overlay, Read, Step};
+use super::engine::{EngineError, Family, Overlay, Read, Step, WriteSet};
 use super::history;
 use super::keys::{self, Revision};
 use super::range;
@@ -104,7 +104,12 @@ impl<'a, 'e> Write<'a, 'e> {
                 _ => request.value,
             },
         };
-        self.move_lease(&request.key, kept.map_or(0, |kept| kept.lease), next.lease);
+        move_lease(
+            self.view.writes,
+            &request.key,
+            kept.map_or(0, |kept| kept.lease),
+            next.lease,
+        );
         self.record(&request.key, kept, Some(&next));
         let prev_kv = previous.map(|previous| previous.into_key_value(request.key.clone()));
         let kv = next.into_key_value(request.key);
@@ -115,58 +120,13 @@ impl<'a, 'e> Write<'a, 'e> {
         })
     }
 
-    fn move_lease(&mut self, key: &[u8], from: i64, to: i64) {
-        if from == to {
-            return;
-        }
-        if from != 0 {
-            self.view
-                .writes
-                .delete(Family::Leases, keys::attachment_key(from, key));
-        }
-        if to != 0 {
-            self.view
-                .writes
-                .put(Family::Leases, keys::attachment_key(to, key), Bytes::new());
-        }
-    }
-
     /// Writes the rows of one change; no `next` means deletion.
     fn record(&mut self, key: &Bytes, previous: Option<&Current>, next: Option<&Current>) {
         let modified = match next {
             Some(next) => next.modified,
             None => self.next_revision(),
         };
-        let change = Change {
-            deleted: next.is_none(),
-            key: key.clone(),
-            create_revision: next.map_or(0, |next| next.create_revision),
-            version: next.or(previous).map_or(0, |state| state.version),
-            lease: next.map_or(0, |next| next.lease),
-            previous: previous.map(|previous| previous.modified),
-            value: next.map(|next| next.value.clone()).unwrap_or_default(),
-        };
-        let writes = &mut self.view.writes;
-        match next {
-            Some(next) => writes.put(Family::Current, key.clone(), next.encode()),
-            None => writes.delete(Family::Current, key.clone()),
-        }
-        if change.deleted || history::is_marked(change.version) {
-            let version = Version {
-                sub: modified.sub,
-                deleted: change.deleted,
-            };
-            writes.put(
-                Family::Kv,
-                keys::version_key(key, modified.main),
-                version.encode(),
-            );
-        }
-        writes.put(
-            Family::Rev,
-            keys::revision_key(modified).to_vec(),
-            change.encode(),
-        );
+        write_change(self.view.writes, key, modified, previous, next);
     }
 
     fn emit(&mut self, kind: EventKind, kv: KeyValue, prev_kv: Option<KeyValue>) {
@@ -199,7 +159,7 @@ impl<'a, 'e> Write<'a, 'e> {
 
     /// Deletes a key that exists.
     pub fn delete(&mut self, key: Bytes, current: &Current) {
-        self.move_lease(&key, current.lease, 0);
+        move_lease(self.view.writes, &key, current.lease, 0);
         self.record(&key, Some(current), None);
         let tombstone = KeyValue {
             key: key.clone(),
@@ -307,6 +267,57 @@ impl<'a, 'e> Write<'a, 'e> {
             Err(Failure::Refused(Error::AnswerTooLarge)) => Ok(RangeResponse::default()),
             reply => reply,
         }
+    }
+}
+
+/// Writes the rows of the change at `modified`; no `next` means deletion.
+pub fn write_change(
+    writes: &mut WriteSet,
+    key: &Bytes,
+    modified: Revision,
+    previous: Option<&Current>,
+    next: Option<&Current>,
+) {
+    let change = Change {
+        deleted: next.is_none(),
+        key: key.clone(),
+        create_revision: next.map_or(0, |next| next.create_revision),
+        version: next.or(previous).map_or(0, |state| state.version),
+        lease: next.map_or(0, |next| next.lease),
+        previous: previous.map(|previous| previous.modified),
+        value: next.map(|next| next.value.clone()).unwrap_or_default(),
+    };
+    match next {
+        Some(next) => writes.put(Family::Current, key.clone(), next.encode()),
+        None => writes.delete(Family::Current, key.clone()),
+    }
+    if change.deleted || history::is_marked(change.version) {
+        let version = Version {
+            sub: modified.sub,
+            deleted: change.deleted,
+        };
+        writes.put(
+            Family::Kv,
+            keys::version_key(key, modified.main),
+            version.encode(),
+        );
+    }
+    writes.put(
+        Family::Rev,
+        keys::revision_key(modified).to_vec(),
+        change.encode(),
+    );
+}
+
+pub fn move_lease(writes: &mut WriteSet, key: &[u8], from: i64, to: i64) {
+    if from == to {
+        return;
+    }
+    if from != 0 {
+        writes.delete(Family::Leases, keys::attachment_key(from, key));
+    }
+    if to != 0 {
+        writes.put(Family::Leases, keys::attachment_key(to, key), Bytes::new());
     }
 }
 

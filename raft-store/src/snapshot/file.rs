@@ -134,7 +134,7 @@ impl Blocks {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
         if magic != MAGIC && self.is_bbolt() {
-            let why = "it is a snapshot of etcd (a bbolt database), and only snapshots that Xebec saved can be read";
+            let why = "it is a snapshot of etcd (a bbolt database): `xebec import` makes a cluster of it, and `xebec snapshot restore` a store";
             return Err(SnapshotError::Io {
                 path: self.path.clone(),
                 source: std::io::Error::new(std::io::ErrorKind::Unsupported, why),

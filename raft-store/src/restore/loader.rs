@@ -1,0 +1,120 @@
+//! A new cluster from the history of another store, which the caller reads. It must not know that store's formats.
+
+use super::{NewIds, RestoreError, RestoreOptions, build_aside, found};
+use crate::data_dir::DataDir;
+use crate::engine::Engine;
+use crate::mvcc::apply::{Mvcc, number};
+use crate::mvcc::engine::{EngineError, Family, Overlay, WriteSet};
+use crate::mvcc::keys::{self, Revision};
+use crate::mvcc::range;
+use crate::mvcc::record::Current;
+use crate::mvcc::txn::{move_lease, write_change};
+use crate::raft::log_id;
+use crate::{EventKind, KeyValue, limits};
+
+/// Takes in the state of a member in the making.
+pub struct Loader {
+    engine: Engine,
+    mvcc: Mvcc,
+    writes: WriteSet,
+    /// Of the keys and values in `writes`.
+    bytes: usize,
+    last: Revision,
+    // After the engine, which is in it.
+    data_dir: DataDir,
+}
+
+/// As [`crate::restore`], with the state that `fill` loads. Members that load the same state must give the same `state_hash`.
+pub fn restore_with<E: From<RestoreError>>(
+    options: &RestoreOptions,
+    state_hash: u32,
+    fill: impl FnOnce(&mut Loader) -> Result<(), E>,
+) -> Result<(), E> {
+    build_aside(options, |aside| {
+        let ids = NewIds::of(options, 0, state_hash);
+        let data_dir = DataDir::open(aside, None, || (ids.cluster, ids.members[&options.name]));
+        let mut loader = Loader::open(data_dir.map_err(RestoreError::from)?)?;
+        fill(&mut loader)?;
+        loader.commit()?;
+        let (engine, writes) = (&loader.engine, WriteSet::default());
+        Ok(found(
+            engine,
+            writes,
+            log_id(1, 1),
+            &loader.data_dir,
+            options,
+            &ids,
+        )?)
+    })
+}
+
+impl Loader {
+    fn open(data_dir: DataDir) -> Result<Self, RestoreError> {
+        let engine = Engine::open(&data_dir.state(), limits::BLOCK_CACHE_BYTES)?;
+        Ok(Self {
+            mvcc: Mvcc::load(&engine)?,
+            engine,
+            writes: WriteSet::default(),
+            bytes: 0,
+            last: Revision::default(),
+            data_dir,
+        })
+    }
+
+    /// Appends a change as a watch reports it. Its revision is that of the last one, or a later one.
+    pub fn change(&mut self, kind: EventKind, kv: KeyValue) -> Result<(), RestoreError> {
+        let main = kv.mod_revision;
+        if main < self.last.main.max(1) {
+            let why = format!("revision {main} cannot follow {}", self.last.main);
+            return Err(EngineError::Io(why).into());
+        }
+        let sub = if main == self.last.main {
+            self.last.sub + 1
+        } else {
+            0
+        };
+        self.last = Revision { main, sub };
+        self.mvcc.horizon.revision = self.mvcc.horizon.revision.max(main);
+        self.bytes += kv.key.len() + kv.value.len();
+        let view = Overlay {
+            base: &self.engine,
+            writes: &mut self.writes,
+        };
+        let previous = range::current(&view, &kv.key)?;
+        let next = (kind == EventKind::Put).then_some(Current {
+            create_revision: kv.create_revision,
+            modified: self.last,
+            version: kv.version,
+            lease: kv.lease,
+            value: kv.value,
+        });
+        let (previous, next) = (previous.as_ref(), next.as_ref());
+        let [from, to] = [previous, next].map(|state| state.map_or(0, |state| state.lease));
+        move_lease(view.writes, &kv.key, from, to);
+        write_change(view.writes, &kv.key, self.last, previous, next);
+        if self.bytes >= limits::BULK_BATCH_BYTES {
+            self.commit()?;
+        }
+        Ok(())
+    }
+
+    /// Adds a lease. Its time begins when the cluster has a leader.
+    pub fn lease(&mut self, id: i64, ttl_seconds: i64) {
+        let key = keys::lease_key(id).to_vec();
+        self.writes.put(Family::Leases, key, number(ttl_seconds));
+    }
+
+    /// Says that the history before `revision` is incomplete. The store's revision is no less.
+    pub fn compacted(&mut self, revision: i64) {
+        self.mvcc.horizon.compacted = revision;
+        self.mvcc.horizon.revision = self.mvcc.horizon.revision.max(revision);
+    }
+
+    fn commit(&mut self) -> Result<(), RestoreError> {
+        self.mvcc.save(&mut self.writes);
+        self.engine.commit(&self.writes)?;
+        self.writes.clear();
+        self.bytes = 0;
+        Ok(())
+    }
+}
