@@ -89,7 +89,10 @@ pub(crate) async fn ensure_current<O: Kind>(
     all: &[Arc<ControllerRevision>],
 ) -> Outcome<Current> {
     let data = revision_data(template);
-    let same = |r: &&Arc<ControllerRevision>| r.data.as_ref().is_some_and(|d| d.0 == data);
+    // Kubernetes before 1.34 wrote `creationTimestamp: null`, which is no reason to replace the pods of an imported cluster.
+    let same = |r: &&Arc<ControllerRevision>| {
+        r.data.as_ref().is_some_and(|d| d.0 == data) || template_of(r).as_ref() == Some(template)
+    };
     let highest = all.last().map_or(0, |r| r.revision);
     if let Some(found) = all.iter().rev().find(same) {
         if found.revision == highest {
