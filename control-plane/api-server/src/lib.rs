@@ -42,13 +42,15 @@ mod testing;
 pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, PolicyError};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
+pub use handlers::allocation::allocations_of;
 pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
 pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use server::component_port::ComponentPort;
+pub use registry::conversion::to_storage_version;
 pub use server::config::{Config, Inside, Security};
 pub use server::security::{SecurityConfig, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};
-pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError};
+pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError, InitialKeys};
 #[doc(hidden)]
 pub use storage::memory::MemoryStore;
 pub use storage::readiness::quorum_check;

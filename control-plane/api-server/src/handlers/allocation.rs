@@ -12,6 +12,7 @@ mod ports;
 pub(crate) use addresses::first_address;
 
 use api_machinery::{FieldError, ObjectExt, Status};
+use bytes::Bytes;
 use serde_json::Value;
 
 use crate::handlers::Core;
@@ -48,6 +49,16 @@ pub(crate) fn plan(
         }
     }
     Ok(extra_ops)
+}
+
+/// The keys and values that a store holds beside this Service.
+pub fn allocations_of(service: &Value) -> Vec<(Bytes, Bytes)> {
+    let addresses = addresses::held(service).into_iter();
+    let addresses = addresses.map(|address| addresses::entry(address, service));
+    let ports = ports::held(service).into_iter();
+    addresses
+        .chain(ports.map(|port| ports::entry(port, service)))
+        .collect()
 }
 
 fn service_type(service: &Value) -> &str {

@@ -11,7 +11,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectMutExt, Status};
+use api_machinery::{ObjectExt, ObjectMutExt, Status};
 use serde_json::Value;
 use structural::{Crd, Version};
 
@@ -104,4 +104,12 @@ pub(crate) fn conversion_for(group: &str, version: &str, kind: &str) -> Option<C
         .iter()
         .find(|(g, v, k, _)| *g == group && *v == version && *k == kind)
         .map(|(.., funcs)| Conversion::BuiltIn(funcs))
+}
+
+/// Converts an object of a built-in kind from any served version.
+pub fn to_storage_version(object: &mut Value) {
+    let (group, version) = object.api_version().split_once('/').unwrap_or_default();
+    if let Some(conversion) = conversion_for(group, version, object.kind()) {
+        conversion.to_stored(object);
+    }
 }

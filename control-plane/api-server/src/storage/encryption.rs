@@ -8,6 +8,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/value`.
 
 mod encrypted_store;
+mod initial_keys;
 mod key_ring;
 mod ring_file;
 mod root;
@@ -19,6 +20,7 @@ use std::path::PathBuf;
 use crate::storage::store::StoreError;
 
 pub(crate) use encrypted_store::EncryptedStore;
+pub use initial_keys::InitialKeys;
 
 /// The root key's file below `DATA_DIR/server`, mode 600, equal on all masters.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";

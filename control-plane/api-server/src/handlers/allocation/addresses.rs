@@ -40,7 +40,11 @@ fn own(service: &Value) -> Vec<Result<IpAddr, &str>> {
     texts.map(|text| text.parse().map_err(|_| text)).collect()
 }
 
-fn held(service: &Value) -> Vec<IpAddr> {
+pub(super) fn entry(address: IpAddr, service: &Value) -> (Bytes, Bytes) {
+    (key(address), object(address, service).to_string().into())
+}
+
+pub(super) fn held(service: &Value) -> Vec<IpAddr> {
     let addresses = own(service).into_iter().flatten();
     addresses.filter(|_| needs_address(service)).collect()
 }
@@ -94,9 +98,9 @@ pub(super) fn plan(
             key: key(address),
             revision: 0,
         });
-        let value = Bytes::from(object(address, new).to_string());
+        let (key, value) = entry(address, new);
         extra_ops.ops.push(Op::Put {
-            key: key(address),
+            key,
             value,
             lease: 0,
         });

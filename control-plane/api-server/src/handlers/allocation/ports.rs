@@ -27,6 +27,11 @@ fn key(port: i64) -> Bytes {
     Bytes::from(format!("{PREFIX}{port}"))
 }
 
+pub(super) fn entry(port: i64, service: &Value) -> (Bytes, Bytes) {
+    let owner = format!("{}/{}", service.namespace(), service.name());
+    (key(port), owner.into())
+}
+
 fn has_ports(service: &Value) -> bool {
     match service_type(service) {
         "NodePort" => true,
@@ -48,7 +53,7 @@ fn port_of(port: &Value) -> Option<i64> {
 }
 
 /// All node ports that a Service has.
-fn held(service: &Value) -> BTreeSet<i64> {
+pub(super) fn held(service: &Value) -> BTreeSet<i64> {
     let health = service.number(&["spec", "healthCheckNodePort"]);
     let ports = service.list(&["spec", "ports"]).iter().filter_map(port_of);
     ports.chain(health.filter(|p| *p != 0)).collect()
@@ -108,10 +113,10 @@ pub(super) fn plan(
             key: key(*port),
             revision: 0,
         });
-        let owner = format!("{}/{}", new.namespace(), new.name());
+        let (key, value) = entry(*port, new);
         extra_ops.ops.push(Op::Put {
-            key: key(*port),
-            value: owner.into(),
+            key,
+            value,
             lease: 0,
         });
     }

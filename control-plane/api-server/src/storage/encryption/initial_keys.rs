@@ -1,0 +1,31 @@
+//! Encryption for a store that is filled before any API server has opened it.
+
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::key_ring::KeyRing;
+use super::{EncryptionError, RING_KEY, is_encrypted, ring_file, root};
+
+/// The first data key of a new cluster.
+pub struct InitialKeys(KeyRing);
+
+impl InitialKeys {
+    /// Writes a new root key to its file. Also returns the key and value of the ring, which the store must get.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn create(root_path: &Path) -> Result<(Self, (Bytes, Bytes)), EncryptionError> {
+        let ring = KeyRing::first();
+        let stored = ring_file::encode(&ring, &root::create(root_path)?);
+        Ok((Self(ring), (RING_KEY.into(), stored)))
+    }
+
+    /// The value as the store must hold it: encrypted if its kind is.
+    pub fn to_stored(&self, key: &[u8], value: Bytes) -> Bytes {
+        match is_encrypted(key) {
+            true => self.0.primary().encrypt(key, &value),
+            false => value,
+        }
+    }
+}
