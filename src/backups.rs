@@ -1,15 +1,19 @@
-//! Scheduled snapshots: each master saves its own member's state, checks it, and keeps the newest few.
+//! Scheduled snapshots: each master saves its own member's state, checks it, and keeps the newest few, also in a bucket.
 
+mod bucket;
 mod file;
 mod folder;
 mod metrics;
+mod format;
+mod upload;
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use control_plane::Schedule;
-use futures::TryStreamExt;
+use futures::future::{OptionFuture, join};
+use futures::{FutureExt, TryStreamExt};
 use health::Health;
 use jiff::Timestamp;
 use raft_store::Store;
@@ -18,8 +22,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+pub use bucket::Bucket;
 pub use file::save;
 use folder::Folder;
+pub use format::{restore, status};
 
 use crate::cli::snapshot::ScheduleArgs;
 
@@ -40,9 +46,35 @@ pub struct Report {
     pub error: Option<String>,
 }
 
+/// A file or an object, ordered by age.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Saved {
+    pub time: Timestamp,
+    pub name: String,
+    pub size: u64,
+}
+
+impl Saved {
+    pub fn is_snapshot(&self) -> bool {
+        self.name.ends_with(".snapshot")
+    }
+}
+
+/// The bucket of a master's scheduled snapshots.
+pub fn bucket(args: &ScheduleArgs) -> Result<Option<Bucket>> {
+    let is_on = args.s3.etcd_s3 && !args.etcd_disable_snapshots;
+    if args.s3.is_given() && !is_on {
+        tracing::warn!(
+            "no snapshot is uploaded: that needs --etcd-s3, and no --etcd-disable-snapshots"
+        );
+    }
+    is_on.then(|| Bucket::new(&args.s3)).transpose()
+}
+
 /// The report, and the work that keeps it current until it is dropped. None if snapshots are turned off.
 pub fn schedule(
     args: &ScheduleArgs,
+    bucket: Option<Bucket>,
     store: &Store,
     server: &Path,
     name: &str,
@@ -58,13 +90,23 @@ pub fn schedule(
     };
     let (sender, report) = watch::channel(Report::default());
     let (schedule, store) = (args.etcd_snapshot_schedule_cron.clone(), store.clone());
+    let bucket = bucket.map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
+    let retention = args.etcd_s3_retention.unwrap_or(folder.retention);
     let start = move || {
-        run(
+        let uploading = bucket.clone().map(|(bucket, check)| {
+            let folder = Folder {
+                retention,
+                ..folder.clone()
+            };
+            upload::run(bucket, folder, sender.subscribe(), check)
+        });
+        let saving = run(
             schedule.clone(),
             folder.clone(),
             store.clone(),
             sender.clone(),
-        )
+        );
+        join(saving, OptionFuture::from(uploading)).map(drop)
     };
     // A snapshot that fails is in the report, and leaves the master ready.
     let check = health.check("snapshot-schedule", api_server::TASK_FIX);

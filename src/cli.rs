@@ -9,6 +9,7 @@ mod etcd_flags;
 pub mod etcd_line;
 pub mod explain_connection;
 mod feature_gates;
+pub mod import;
 pub mod install;
 mod known_flags;
 pub mod kubelet;
@@ -21,6 +22,7 @@ pub mod peers;
 pub mod recovery;
 #[cfg(test)]
 mod reference;
+pub mod s3;
 pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
@@ -95,7 +97,7 @@ pub enum Command {
     Token(TokenArgs),
     /// List, remove and promote masters.
     Member(MemberArgs),
-    /// Save, verify and restore snapshots of the datastore.
+    /// Save, list, verify and restore snapshots of the datastore.
     Snapshot(snapshot::SnapshotArgs),
     /// Restore the cluster from a snapshot, reset it to this master, or rejoin it.
     ///
@@ -103,6 +105,10 @@ pub enum Command {
     /// other master must be stopped first. Volumes, token and snapshots are kept; replaced data is moved to
     /// DATA_DIR/server/replaced.
     Cluster(recovery::RecoveryArgs),
+    /// Take over a cluster of kubeadm or k3s: make the first master's data from its datastore and its keys.
+    ///
+    /// Objects keep their uids; kubeconfigs, tokens and kubelets stay valid. The source is only read. Begin with --dry-run.
+    Import(Box<import::ImportArgs>),
     /// Show and rotate the keys that encrypt Secrets at rest.
     SecretsEncrypt(secrets_encrypt::SecretsEncryptArgs),
     /// Show and rotate the cluster's CA, its service-account key and the masters' certificates.

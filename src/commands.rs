@@ -6,8 +6,10 @@ mod check;
 mod cluster;
 mod cluster_dns;
 mod ctr;
+mod etcd_client;
 mod explain_connection;
 mod halt;
+mod import;
 mod install;
 mod local_master;
 mod manual;
@@ -50,6 +52,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Store(args) => runtime()?.block_on(store::run(*args)),
         Command::Snapshot(args) => runtime()?.block_on(snapshot::run(args)),
         Command::Cluster(args) => runtime()?.block_on(recovery::run(args)),
+        Command::Import(args) => import::run(&args),
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use atomic_file::Draft;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
-use raft_store::{SnapshotStatus, snapshot_status};
+use raft_store::SnapshotStatus;
 use tokio::task::spawn_blocking;
 
 /// Saves beside the file, checks what came, and only then gives it its name: nobody takes half a snapshot for a backup.
@@ -24,7 +24,7 @@ pub async fn save(
         draft = spawn_blocking(move || draft.append(&block).map(|()| draft)).await??;
     }
     spawn_blocking(move || {
-        let status = snapshot_status(draft.path())
+        let status = super::status(draft.path())
             .context("the received snapshot is incomplete or corrupt")?;
         draft.finish()?;
         anyhow::Ok(status)

@@ -21,18 +21,25 @@ pub struct Folder {
 }
 
 impl Folder {
+    pub fn name(&self, taken: Timestamp) -> String {
+        format!("{}{}", self.prefix, taken.strftime(NAME))
+    }
+
+    /// The time in a name, if that is one of ours.
+    pub fn taken(&self, name: &str) -> Option<Timestamp> {
+        let time = DateTime::strptime(NAME, name.strip_prefix(&self.prefix)?).ok()?;
+        TimeZone::UTC.to_timestamp(time).ok()
+    }
+
     pub fn file(&self, taken: Timestamp) -> PathBuf {
-        self.path
-            .join(format!("{}{}", self.prefix, taken.strftime(NAME)))
+        self.path.join(self.name(taken))
     }
 
     /// Our files with this ending after their name, the newest first.
     fn list(&self, ending: &str) -> Result<Vec<(Timestamp, PathBuf)>> {
         let ours = |entry: std::fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
-            let time = name.strip_prefix(&self.prefix)?.strip_suffix(ending)?;
-            let time = DateTime::strptime(NAME, time).ok()?;
-            Some((TimeZone::UTC.to_timestamp(time).ok()?, entry.path()))
+            Some((self.taken(name.strip_suffix(ending)?)?, entry.path()))
         };
         let entries = std::fs::read_dir(&self.path);
         let entries = entries.with_context(|| format!("cannot read {}", self.path.display()))?;
@@ -58,18 +65,18 @@ impl Folder {
         Ok(disk.bytes.available)
     }
 
-    /// Removes the oldest. The one of `latest` stays; those that a wrong clock has dated later go first.
+    /// Those beyond the retention. The one of `latest` stays; those that a wrong clock has dated later go first.
+    pub fn surplus(&self, mut all: Vec<Timestamp>, latest: Timestamp) -> Vec<Timestamp> {
+        all.retain(|taken| taken.as_second() != latest.as_second());
+        all.sort_by_key(|taken| (*taken > latest, std::cmp::Reverse(*taken)));
+        let others = self.retention.checked_sub(1).unwrap_or(all.len());
+        all.into_iter().skip(others).collect()
+    }
+
     pub fn prune(&self, latest: Timestamp) -> Result<()> {
-        let Some(others) = self.retention.checked_sub(1) else {
-            return Ok(());
-        };
-        let mut files = self.list("")?;
-        files.retain(|(_, file)| *file != self.file(latest));
-        files.sort_by_key(|(taken, _)| *taken > latest);
-        files
-            .into_iter()
-            .skip(others)
-            .try_for_each(|(_, file)| Ok(atomic_file::remove(&file)?))
+        let all = self.list("")?.into_iter().map(|(taken, _)| taken);
+        let mut surplus = self.surplus(all.collect(), latest).into_iter();
+        surplus.try_for_each(|taken| Ok(atomic_file::remove(&self.file(taken))?))
     }
 }
 

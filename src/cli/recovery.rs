@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::s3::S3Args;
+
 /// `xebec cluster`.
 #[derive(Args, Debug, Clone)]
 pub struct RecoveryArgs {
@@ -20,12 +22,14 @@ pub enum RecoveryCommand {
     ///
     /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Restore {
-        /// Snapshot file of a master.
+        /// Snapshot file of a master. With --etcd-s3, its name in the bucket, or `latest`.
         file: PathBuf,
         /// Server token of the snapshot's cluster, if this machine does not have it in DATA_DIR/server/token. Prefer the
         /// environment variable to the flag.
         #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
         token: Option<String>,
+        #[command(flatten, next_help_heading = "S3")]
+        s3: Box<S3Args>,
     },
     /// Make this master the only member, keeping its data: after quorum is lost, or if all masters have new addresses.
     ///

@@ -7,6 +7,8 @@ use control_plane::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use super::s3::S3Args;
+
 /// Snapshots that a master takes by itself.
 #[derive(Args, Debug, Clone)]
 pub struct ScheduleArgs {
@@ -22,6 +24,11 @@ pub struct ScheduleArgs {
     /// Disable scheduled snapshots.
     #[arg(long)]
     pub etcd_disable_snapshots: bool,
+    #[command(flatten)]
+    pub s3: S3Args,
+    /// Number of scheduled snapshots that each master keeps in the bucket; 0 keeps all [default: --etcd-snapshot-retention].
+    #[arg(long, value_name = "NUMBER")]
+    pub etcd_s3_retention: Option<usize>,
 }
 
 fn schedule(text: &str) -> anyhow::Result<Schedule> {
@@ -43,10 +50,13 @@ pub struct SnapshotArgs {
 #[derive(Subcommand, Debug, Clone)]
 pub enum SnapshotCommand {
     /// Save a snapshot of the master on this machine, or of the member at --endpoints. The store keeps serving.
-    Save(SaveArgs),
+    Save(Box<SaveArgs>),
+    /// List the snapshots of the master on this machine, and those in S3.
+    #[command(alias = "ls")]
+    List(Box<ListArgs>),
     /// Verify a snapshot file and show its status.
     Status(FileStatusArgs),
-    /// Create the data directory of a member of a new cluster from a snapshot file, as etcdutl does.
+    /// Create the data directory of a member of a new cluster from a snapshot of Xebec or etcd, as etcdutl does.
     ///
     /// For a master, use `xebec cluster restore`.
     ///
@@ -65,6 +75,26 @@ pub struct SaveArgs {
     /// The member to save from: exactly one [default: the master on this machine, or http://127.0.0.1:2379].
     #[arg(long, value_name = "URL", requires = "file")]
     pub endpoints: Option<String>,
+    #[command(flatten)]
+    pub tls: ClientTlsArgs,
+    #[command(flatten, next_help_heading = "S3")]
+    pub s3: S3Args,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct ListArgs {
+    /// Data directory of the master [default: the installed service's, or /var/lib/xebec].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Directory of the snapshots [default: the installed service's, or server/snapshots in the data directory].
+    #[arg(long, value_name = "DIR")]
+    pub etcd_snapshot_dir: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "S3")]
+    pub s3: S3Args,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct ClientTlsArgs {
     /// CA of the member's certificate.
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 
 use super::install;
+use crate::backups::Bucket;
+use crate::cli::s3::S3Args;
 use crate::cli::{self, Command, DATA_DIR, ServerArgs};
 use crate::service::{self, Service};
 use crate::{data_dir, machine};
@@ -39,6 +41,22 @@ impl LocalMaster {
 
     pub fn server(&self) -> PathBuf {
         self.data_dir.join("server")
+    }
+
+    pub fn snapshot_dir(&self) -> PathBuf {
+        let installed = self.installed.as_ref();
+        match installed.and_then(|args| args.snapshots.etcd_snapshot_dir.as_ref()) {
+            Some(folder) => Path::new("/").join(folder),
+            None => self.server().join("snapshots"),
+        }
+    }
+
+    /// The bucket that a command's flags name, or else that of the service.
+    pub fn bucket(&self, given: &S3Args) -> Result<Option<Bucket>> {
+        let installed = self.installed.as_ref().map(|args| &args.snapshots.s3);
+        let installed = installed.filter(|s3| s3.etcd_s3 && !given.names_storage());
+        let args = installed.or(given.is_given().then_some(given));
+        args.map(Bucket::new).transpose()
     }
 
     /// Whether [`Self::while_stopped`] stops and starts it.

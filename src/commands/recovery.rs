@@ -8,6 +8,7 @@ use tokio::task::spawn_blocking;
 use super::local_master::LocalMaster;
 use super::token;
 use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
+use crate::cli::s3::S3Args;
 use crate::cli::{ClusterArgs, TokenRole};
 use crate::join_token::JoinToken;
 use crate::masters::{self, Restore};
@@ -18,7 +19,10 @@ const TOKEN_TTL: &str = "1h";
 pub async fn run(args: RecoveryArgs) -> Result<()> {
     let master = LocalMaster::find(args.data_dir.as_deref())?;
     match args.command {
-        RecoveryCommand::Restore { file, token } => restore(&master, file, parse(token)?).await?,
+        RecoveryCommand::Restore { file, token, s3 } => {
+            let prepared = prepare(&master, file, parse(token)?, &s3).await;
+            restore(&master, prepared.context("nothing was restored")?).await?;
+        }
         RecoveryCommand::Reset => reset(&master).await?,
         RecoveryCommand::Rejoin { join, token } => rejoin(&master, join, parse(token)?).await?,
     }
@@ -37,10 +41,37 @@ fn parse(token: Option<String>) -> Result<Option<JoinToken>> {
         .context("--token")
 }
 
-async fn restore(master: &LocalMaster, file: PathBuf, token: Option<JoinToken>) -> Result<()> {
+async fn prepare(
+    master: &LocalMaster,
+    mut file: PathBuf,
+    token: Option<JoinToken>,
+    s3: &S3Args,
+) -> Result<Restore> {
     let server = master.server();
-    let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref()));
-    let prepared = prepared.await?.context("nothing was restored")?;
+    let downloaded = server.join("downloaded.snapshot");
+    if s3.is_given()
+        && let Some(bucket) = master.bucket(s3)?
+    {
+        let name = file.to_string_lossy();
+        let mut all = bucket.list().await?.into_iter();
+        let saved =
+            all.rfind(|saved| saved.name == name || name == "latest" && saved.is_snapshot());
+        let saved = saved.with_context(|| {
+            format!("{bucket} has no snapshot {name:?}: see `xebec snapshot list`")
+        })?;
+        println!("Downloading {bucket}/{}.", saved.name);
+        atomic_file::private_folder(&server)?;
+        bucket.download(&saved, &downloaded).await?;
+        file.clone_from(&downloaded);
+    }
+    let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref())).await?;
+    if s3.is_given() {
+        atomic_file::remove(&downloaded)?;
+    }
+    prepared
+}
+
+async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
     let commit = move || {
         let aside = prepared.commit()?;
         println!("The snapshot is restored, and this master is the cluster's only one.");

@@ -48,6 +48,7 @@ struct Identified {
     /// Those of its node, which are no reason to send API requests elsewhere.
     node_health: Health,
     fenced: masters::Fenced,
+    bucket: Option<backups::Bucket>,
 }
 
 /// Why a master that runs stops without an error.
@@ -96,6 +97,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         health,
         node_health,
         fenced: masters::Fenced::default(),
+        bucket: backups::bucket(&args.snapshots)?,
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
@@ -255,8 +257,9 @@ async fn start(
     let settings = follow_settings(&store, server, settings, health, lifetime);
     let living = masters::watch_heartbeats(store.clone(), health);
     let node_shutdown = node::Shutdown::on_master(living.clone());
+    let bucket = identified.bucket.clone();
     let (snapshots, saving) =
-        backups::schedule(&args.snapshots, &store, server, name, health).unzip();
+        backups::schedule(&args.snapshots, bucket, &store, server, name, health).unzip();
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),

@@ -1,23 +1,24 @@
 //! `xebec snapshot`: backups saved, looked at and restored.
 
+mod list;
 mod of_master;
 
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::TryStreamExt;
-use health::describe;
-use raft_store::{RestoreOptions, SnapshotStatus, restore, snapshot_status};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
+use raft_store::{RestoreOptions, SnapshotStatus};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
+use super::etcd_client;
+use super::local_master::LocalMaster;
+use crate::backups;
 use crate::cli::snapshot::{
     FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
 use crate::service::Service;
-use crate::{backups, pem_file};
 
 /// Where `xebec store` listens by default.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -26,9 +27,10 @@ const KUBERNETES_BUMP: u64 = 1_000_000_000;
 
 pub async fn run(args: SnapshotArgs) -> Result<()> {
     match args.command {
-        SnapshotCommand::Save(args) => save(args).await,
+        SnapshotCommand::Save(args) => save(*args).await,
+        SnapshotCommand::List(args) => list::run(*args).await,
         SnapshotCommand::Status(args) => {
-            let status = snapshot_status(&args.file).map_err(|error| anyhow!(describe(&error)))?;
+            let status = backups::status(&args.file)?;
             // Whoever reads it may have gone.
             let _ = writeln!(std::io::stdout().lock(), "{}", show(&args, status));
             Ok(())
@@ -45,7 +47,8 @@ async fn save(given: SaveArgs) -> Result<()> {
         .file
         .as_deref()
         .context("specify the FILE to save to")?;
-    let mut client = MaintenanceClient::new(connect(&args).await?);
+    let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
+    let mut client = MaintenanceClient::new(etcd_client::connect(url, &args.tls).await?);
     let response = client.snapshot(pb::SnapshotRequest {}).await;
     let stream = response
         .context("the snapshot request failed")?
@@ -60,42 +63,13 @@ async fn save(given: SaveArgs) -> Result<()> {
     if given.file.is_none() {
         println!("{}", file.display());
     }
+    if (given.file.is_none() || given.s3.is_given())
+        && let Some(bucket) = LocalMaster::find(given.data_dir.as_deref())?.bucket(&given.s3)?
+    {
+        bucket.upload(file).await?;
+        eprintln!("Uploaded to {bucket}");
+    }
     Ok(())
-}
-
-async fn connect(args: &SaveArgs) -> Result<Channel> {
-    let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
-    ensure!(
-        !url.contains(','),
-        "snapshot must be requested to one selected node, not multiple {url}"
-    );
-    let url = match url.contains("://") {
-        true => url.to_owned(),
-        false => format!("http://{url}"),
-    };
-    let mut endpoint = Channel::from_shared(url.clone()).context("--endpoints")?;
-    if url.starts_with("https://") {
-        endpoint = endpoint.tls_config(tls(args)?)?;
-    }
-    let connected = endpoint.connect().await;
-    connected.with_context(|| format!("cannot connect to {url}"))
-}
-
-fn tls(args: &SaveArgs) -> Result<ClientTlsConfig> {
-    let mut tls = ClientTlsConfig::new();
-    match &args.cacert {
-        Some(ca) => {
-            tls = tls.ca_certificate(Certificate::from_pem(pem_file::authorities((
-                "cacert", ca,
-            ))?))
-        }
-        None => bail!("an https endpoint needs --cacert"),
-    }
-    if let (Some(cert), Some(key)) = (&args.cert, &args.key) {
-        let (cert, key) = pem_file::identity(("cert", cert), ("key", key))?;
-        tls = tls.identity(Identity::from_pem(cert, key));
-    }
-    Ok(tls)
 }
 
 fn show(args: &FileStatusArgs, status: SnapshotStatus) -> String {
@@ -183,7 +157,7 @@ fn restore_file(mut args: RestoreArgs) -> Result<()> {
         bump_revision: i64::try_from(args.bump_revision).context("--bump-revision")?,
         mark_compacted: args.mark_compacted,
     };
-    restore(&args.file, &options).map_err(|error| anyhow!(describe(&error)))?;
+    backups::restore(&args.file, &options)?;
     eprintln!("Restored {} to {}", args.file.display(), data_dir.display());
     if args.data_dir.is_none() && Service::SERVER.config_file().exists() {
         eprintln!("The installed master is unchanged: `xebec cluster restore` restores that.");

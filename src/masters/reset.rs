@@ -123,7 +123,7 @@ impl Restore {
 }
 
 /// The options of a restore whose member is renamed when it starts.
-fn only_member(store: &Path) -> RestoreOptions {
+pub(super) fn only_member(store: &Path) -> RestoreOptions {
     let (name, urls) = (
         "default".to_owned(),
         vec!["http://localhost:2380".to_owned()],
@@ -179,7 +179,8 @@ fn found(
         left_out = ?record.unaware,
         "this master's store is a new cluster of one; its revision was raised, so that all watches start over"
     );
-    if record.replaces.is_empty() {
+    // An import has no predecessor.
+    if record.replaces.is_empty() && formers.len() > 1 {
         tracing::warn!(
             "no master of the snapshot had this name or address: this cluster is a copy, and stops none of them"
         );

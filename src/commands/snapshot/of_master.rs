@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::DEFAULT_ENDPOINT;
 use crate::cli::ClusterArgs;
-use crate::cli::snapshot::SaveArgs;
+use crate::cli::snapshot::{ClientTlsArgs, SaveArgs};
 use crate::commands::local_master::LocalMaster;
 use crate::commands::member;
 
@@ -38,9 +38,12 @@ pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
         file: Some(args.file.map_or_else(|| new_file(&master), Ok)?),
         data_dir: None,
         endpoints: Some(endpoint),
-        cacert: Some(tls.join("server-ca.crt")),
-        cert: Some(tls.join("client.crt")),
-        key: Some(tls.join("client.key")),
+        s3: args.s3,
+        tls: ClientTlsArgs {
+            cacert: Some(tls.join("server-ca.crt")),
+            cert: Some(tls.join("client.crt")),
+            key: Some(tls.join("client.key")),
+        },
     })
 }
 
@@ -102,12 +105,7 @@ fn address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {
 
 /// A name that the retention of scheduled snapshots leaves alone.
 fn new_file(master: &LocalMaster) -> Result<PathBuf> {
-    let installed = master.installed.as_ref();
-    let folder = installed.and_then(|args| args.snapshots.etcd_snapshot_dir.as_ref());
-    let folder = folder.map_or_else(
-        || master.server().join("snapshots"),
-        |folder| Path::new("/").join(folder),
-    );
+    let folder = master.snapshot_dir();
     atomic_file::private_folder(&folder)?;
     let time = Timestamp::now().strftime("%Y-%m-%dT%H%M%S%.3fZ");
     Ok(folder.join(format!("on-demand-{time}.snapshot")))

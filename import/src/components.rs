@@ -1,0 +1,122 @@
+//! The add-ons of k3s and kubeadm that Xebec has built in or lacks, and how their objects are recognized.
+
+use api_machinery::ObjectExt;
+use serde_json::Value;
+
+/// One paragraph of the report.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Component {
+    pub name: &'static str,
+    /// Whether Xebec has something in its place.
+    pub is_replaced: bool,
+    pub advice: &'static str,
+}
+
+const fn replaced(name: &'static str, advice: &'static str) -> Component {
+    Component {
+        name,
+        is_replaced: true,
+        advice,
+    }
+}
+
+const fn lacking(name: &'static str, advice: &'static str) -> Component {
+    Component {
+        name,
+        is_replaced: false,
+        advice,
+    }
+}
+
+static COREDNS: Component = replaced(
+    "CoreDNS",
+    "Runs on. When all nodes run Xebec, remove the selector of the Service kube-dns, and delete it.",
+);
+static KUBE_PROXY: Component = replaced(
+    "kube-proxy",
+    "Runs on. When all nodes run Xebec, delete it, and drop --disable-kube-proxy.",
+);
+static FLANNEL: Component = replaced(
+    "flannel",
+    "Runs on. When all nodes run Xebec, delete it, set --network-backend=auto, and reboot the nodes.",
+);
+static K3S_NETWORK: Component = replaced(
+    "flannel and kube-proxy of k3s",
+    "End with k3s on each node. Pods of old and new nodes do not reach each other meanwhile.",
+);
+static SERVICE_LB: Component = replaced(
+    "ServiceLB",
+    "Xebec serves LoadBalancer Services without pods. When all nodes run Xebec, delete these.",
+);
+static METRICS_SERVER: Component = replaced(
+    "metrics-server",
+    "Runs on. Xebec serves metrics.k8s.io once you delete it and its APIService.",
+);
+static LOCAL_PATH: Component = replaced(
+    "local-path",
+    "Runs on. For new claims there is also the StorageClass `local`, which enforces sizes.",
+);
+static LOCAL_PATH_DATA: Component = replaced(
+    "local-path's data",
+    "Stay in use where they are, and are not copied. k3s-uninstall.sh DELETES /var/lib/rancher/k3s.",
+);
+static HELM_CHARTS: Component = lacking(
+    "HelmCharts",
+    "Their releases run on, but changes to these objects have no effect: use helm.",
+);
+static VOLUMES: Component = lacking(
+    "In-tree cloud volumes",
+    "Xebec does not translate them to CSI: first recreate these PersistentVolumes with `spec.csi`.",
+);
+
+const MIGRATED_TO_CSI: [&str; 7] = [
+    "awsElasticBlockStore",
+    "azureDisk",
+    "azureFile",
+    "cinder",
+    "gcePersistentDisk",
+    "portworxVolume",
+    "vsphereVolume",
+];
+
+/// The component that an object belongs to, and what to show of it.
+pub fn find(resource: &str, object: &Value) -> Option<(&'static Component, String)> {
+    let has = |annotation| object.annotation(annotation).is_some();
+    let component = match (resource, object.namespace(), object.name()) {
+        ("deployments", "kube-system", "coredns") => &COREDNS,
+        ("deployments", _, "metrics-server") => &METRICS_SERVER,
+        ("deployments", _, "local-path-provisioner") => &LOCAL_PATH,
+        ("daemonsets", "kube-system", "kube-proxy") => &KUBE_PROXY,
+        ("daemonsets", _, name) if name.starts_with("kube-flannel") => &FLANNEL,
+        ("daemonsets", _, name) if name.starts_with("svclb-") => &SERVICE_LB,
+        ("nodes", ..)
+            if has("k3s.io/node-args") && has("flannel.alpha.coreos.com/backend-type") =>
+        {
+            &K3S_NETWORK
+        }
+        ("helmcharts.helm.cattle.io", ..) => &HELM_CHARTS,
+        ("persistentvolumes", ..)
+            if MIGRATED_TO_CSI
+                .iter()
+                .any(|source| object.field(&["spec", source]).is_some()) =>
+        {
+            &VOLUMES
+        }
+        ("persistentvolumes", ..)
+            if object
+                .annotation("pv.kubernetes.io/provisioned-by")?
+                .contains("local-path") =>
+        {
+            let path = ["hostPath", "local"]
+                .map(|source| object.text(&["spec", source, "path"]))
+                .concat();
+            return Some((&LOCAL_PATH_DATA, path.rsplit_once('/')?.0.to_owned()));
+        }
+        _ => return None,
+    };
+    let name = format!("{}/{}", object.namespace(), object.name());
+    Some((
+        component,
+        format!("{} {}", object.kind(), name.trim_start_matches('/')),
+    ))
+}

@@ -1,0 +1,209 @@
+//! What becomes of each key of the source.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use api_machinery::{Kind, KindTable, ObjectExt, ObjectMutExt, STORAGE_ROOT, parse_stored};
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::survey::count;
+use crate::{EncryptionConfig, EncryptionError, Survey, versions};
+
+/// Below the prefix: the old control plane's bookkeeping.
+const INTERNAL: [&str; 8] = [
+    "ranges",
+    "masterleases",
+    "peerserverleases",
+    "health",
+    "leasecandidates",
+    "storageversions",
+    "storageversionmigrations",
+    "compact_rev_key",
+];
+/// How keys of kube-apiserver, k3s and RKE2 begin outside of the prefix.
+const INTERNAL_OUTSIDE: [&str; 4] = ["compact_rev_key", "/bootstrap/", "k3s/", "rke2/"];
+/// Only the k3s server would remove them.
+const K3S_FINALIZERS: [&str; 4] = [
+    "wrangler.cattle.io/node",
+    "wrangler.cattle.io/managed-etcd-controller",
+    "wrangler.cattle.io/managed-etcd-snapshots-controller",
+    "wrangler.cattle.io/on-helm-chart-remove",
+];
+
+/// Why a value cannot be imported.
+#[derive(Debug, thiserror::Error)]
+pub enum ConvertError {
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
+    #[error(
+        "it is neither protobuf nor JSON: if the old cluster stores CBOR, turn that off and rewrite the objects"
+    )]
+    Encoding,
+    #[error("it is stored as {0}")]
+    Version(String),
+    #[error("it is damaged ({0}): replace or delete it in the old cluster")]
+    Damaged(String),
+}
+
+/// Takes the source's keys in any order, and keeps no object.
+pub struct Converter {
+    prefix: String,
+    encryption: EncryptionConfig,
+    table: KindTable,
+    /// By their keys below the prefix, such as `services/specs`.
+    kinds: HashMap<String, Arc<Kind>>,
+    /// The node ports and IPAddresses that Services need, and the IPAddresses that the source has (from 1.33 on).
+    allocations: BTreeMap<Bytes, Bytes>,
+    addresses: HashSet<Bytes>,
+    survey: Survey,
+}
+
+impl Converter {
+    /// `prefix` is kube-apiserver's `--etcd-prefix`.
+    pub fn new(prefix: &str, encryption: EncryptionConfig) -> Self {
+        let table = KindTable::builtin();
+        let kinds = table.iter().filter_map(|kind| {
+            let below = kind
+                .storage_prefix
+                .as_ref()?
+                .get(STORAGE_ROOT.len() + 1..)?;
+            Some((below.to_owned(), kind.clone()))
+        });
+        Self {
+            prefix: format!("/{prefix}/").replace("//", "/"),
+            encryption,
+            kinds: kinds.collect(),
+            table,
+            allocations: BTreeMap::new(),
+            addresses: HashSet::new(),
+            survey: Survey::default(),
+        }
+    }
+
+    /// The key and the plain value for Xebec's store; none for what is left out.
+    pub fn convert(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Option<(Bytes, Bytes)>, ConvertError> {
+        let text = String::from_utf8_lossy(key);
+        let Some(path) = text.strip_prefix(&self.prefix) else {
+            if !INTERNAL_OUTSIDE.iter().any(|start| text.starts_with(start)) {
+                let top = segments(&text, 1 + usize::from(text.starts_with('/')));
+                count(
+                    &mut self.survey.unsupported,
+                    &format!("keys that begin with {top:?}"),
+                );
+            }
+            return Ok(None);
+        };
+        let (first, two) = (segments(path, 1), segments(path, 2));
+        let kind = self.kinds.get(first).or(self.kinds.get(two)).cloned();
+        let resource = match (&kind, two.split_once('/')) {
+            _ if first == "events" => {
+                count(&mut self.survey.left_out, "Events");
+                return Ok(None);
+            }
+            _ if INTERNAL.contains(&first) => {
+                // A range that cannot be read is asked for later.
+                let plain = self.encryption.decrypt(key, value).unwrap_or_default();
+                self.survey
+                    .sources
+                    .note_range(path, plain.as_deref().unwrap_or(value));
+                return Ok(None);
+            }
+            (Some(kind), _) => kind.plural.to_string(),
+            (None, Some((group, plural))) if group.contains('.') => format!("{plural}.{group}"),
+            (None, _) => {
+                count(&mut self.survey.unsupported, first);
+                return Ok(None);
+            }
+        };
+        let plain = self.encryption.decrypt(key, value)?;
+        if plain.is_some() && resource != "secrets" {
+            self.survey.no_longer_encrypted.insert(resource.clone());
+        }
+        let value = plain.as_deref().unwrap_or(value);
+        let key = Bytes::from(format!("{STORAGE_ROOT}/{path}"));
+        let object = match kind.map(|kind| versions::built_in(&kind, value)) {
+            Some(Err(ConvertError::Version(version))) => {
+                count(
+                    &mut self.survey.unsupported,
+                    &format!("{resource} that are stored as {version}"),
+                );
+                return Ok(None);
+            }
+            Some(object) => object?,
+            None => parse_stored(value).ok_or(ConvertError::Encoding)?,
+        };
+        if object.name().is_empty() {
+            return Err(ConvertError::Damaged("it has no name".into()));
+        }
+        Ok(self
+            .admit(&resource, &key, object)
+            .map(|value| (key, value)))
+    }
+
+    fn admit(&mut self, resource: &str, key: &Bytes, mut object: Value) -> Option<Bytes> {
+        if let Some(what) = self.obsolete(resource, &object) {
+            count(&mut self.survey.left_out, what);
+            return None;
+        }
+        match resource {
+            "services" => self.allocations.extend(api_server::allocations_of(&object)),
+            "ipaddresses" => drop(self.addresses.insert(key.clone())),
+            _ => {}
+        }
+        if object
+            .finalizers()
+            .any(|name| K3S_FINALIZERS.contains(&name))
+        {
+            let others = object
+                .finalizers()
+                .filter(|name| !K3S_FINALIZERS.contains(name));
+            let others: Vec<Value> = others.map(Value::from).collect();
+            match others.is_empty() {
+                true => drop(object.remove_field(&["metadata", "finalizers"])),
+                false => object.set(&["metadata", "finalizers"], others),
+            }
+            count(
+                &mut self.survey.left_out,
+                &format!("finalizers of k3s on {resource}"),
+            );
+        }
+        self.survey.note(resource, &object);
+        Some(serde_json::to_vec(&object).expect("a value is JSON").into())
+    }
+
+    /// What describes the old API servers, and would stay for ever.
+    fn obsolete(&self, resource: &str, object: &Value) -> Option<&'static str> {
+        match resource {
+            "leases" => object
+                .label("apiserver.kubernetes.io/identity")
+                .map(|_| "Leases of the old API servers"),
+            "apiservices" => {
+                let is_local =
+                    object.label("kube-aggregator.kubernetes.io/automanaged") == Some("onstart");
+                let served = self.table.versions(object.text(&["spec", "group"]));
+                let is_gone = is_local && !served.contains(&object.text(&["spec", "version"]));
+                is_gone.then_some("APIServices of alpha and beta versions")
+            }
+            _ => None,
+        }
+    }
+
+    /// The keys and values that the store needs besides, and what was seen.
+    pub fn finish(mut self) -> (BTreeMap<Bytes, Bytes>, Survey) {
+        self.allocations
+            .retain(|key, _| !self.addresses.contains(key));
+        (self.allocations, self.survey)
+    }
+}
+
+/// The start of a key, up to its slash of this number.
+fn segments(key: &str, number: usize) -> &str {
+    key.match_indices('/')
+        .nth(number - 1)
+        .map_or(key, |(at, _)| &key[..at])
+}

@@ -1,0 +1,25 @@
+//! cluster-import: what Xebec makes of another Kubernetes cluster's datastore and keys (ADR 0092).
+//!
+//! The caller feeds a [`Converter`] every key of the source, and stores what it returns. Each value is decrypted (`encryption`),
+//! brought to the stored version (`versions`), and noted in a [`Survey`], from which the cluster's settings and the report come.
+//! Nothing here writes a file or knows Xebec's store.
+
+mod components;
+mod convert;
+mod credentials;
+mod encryption;
+mod kine;
+mod report;
+mod settings;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+pub use convert::{ConvertError, Converter};
+pub use credentials::{Credentials, CredentialsError};
+pub use encryption::{EncryptionConfig, EncryptionError};
+pub use kine::{Kine, KineError};
+pub use report::Report;
+pub use settings::SettingsError;
+pub use survey::{Survey, SurveyError};

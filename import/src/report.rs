@@ -1,0 +1,132 @@
+//! What an import and its dry run print.
+
+use std::fmt::{self, Display, Formatter};
+
+use cluster_settings::{ClusterSettings, Values, joined};
+
+use crate::survey::Counts;
+use crate::{Credentials, Survey};
+
+/// Names that are shown for one component.
+const EXAMPLES: usize = 5;
+/// How the flags of kube-apiserver begin that decide who gets in, and what is admitted and logged.
+const POLICY_FLAGS: [&str; 9] = [
+    "oidc-",
+    "authentication-config",
+    "authentication-token-webhook",
+    "authorization-config",
+    "authorization-webhook",
+    "token-auth-file",
+    "admission-control",
+    "audit-policy",
+    "api-audiences",
+];
+
+/// The findings as text.
+pub struct Report<'a> {
+    pub survey: &'a Survey,
+    pub credentials: &'a Credentials,
+    pub settings: &'a ClusterSettings,
+}
+
+impl Report<'_> {
+    /// The flags that every master of the new cluster should get.
+    fn server_flags(&self) -> Vec<String> {
+        let settings = Values::from(self.settings.clone()).into_iter();
+        let flags = settings.map(|(flag, value)| match value.as_str() {
+            "true" => format!("--{flag}"),
+            _ => format!("--{flag}={value}"),
+        });
+        let api = self.settings.api_address().to_string();
+        let mut names = self.credentials.names.clone();
+        names.retain(|name| {
+            !["kubernetes", "localhost", "127.0.0.1", "::1", &api].contains(&name.as_str())
+                && !name.starts_with("kubernetes.default")
+        });
+        let names = (!names.is_empty()).then(|| format!("--tls-san={}", joined(&names)));
+        flags.chain(names).collect()
+    }
+
+    fn components(&self, is_replaced: bool) -> Vec<String> {
+        let all = self.survey.components.iter();
+        let all = all.filter(|(component, _)| component.is_replaced == is_replaced);
+        let lines = all.map(|(component, places)| {
+            let mut shown: Vec<_> = places.iter().take(EXAMPLES).cloned().collect();
+            shown.extend(
+                (places.len() > EXAMPLES).then(|| format!("{} more", places.len() - EXAMPLES)),
+            );
+            format!(
+                "{}: {}\n    {}",
+                component.name,
+                shown.join(", "),
+                component.advice
+            )
+        });
+        lines.collect()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut lines = self.components(false);
+        let issuer = format!(
+            "https://kubernetes.default.svc.{}",
+            self.settings.cluster_domain
+        );
+        for (flag, value) in &self.survey.sources.flags {
+            let differs = match flag.as_str() {
+                "service-account-issuer" => *value != issuer,
+                "enable-admission-plugins" => value != "NodeRestriction",
+                _ => POLICY_FLAGS.iter().any(|start| flag.starts_with(start)),
+            };
+            lines.extend(differs.then(|| {
+                format!("The old API server had --{flag}={value}, which is not carried over.")
+            }));
+        }
+        if !self.survey.no_longer_encrypted.is_empty() {
+            let resources = joined(&self.survey.no_longer_encrypted);
+            lines.push(format!(
+                "Xebec encrypts only Secrets at rest, not {resources}."
+            ));
+        }
+        if let dropped @ 1.. = self.credentials.dropped_keys {
+            lines.push(format!(
+                "Tokens of {dropped} earlier service-account keys become invalid."
+            ));
+        }
+        let logs = match self.credentials.is_k3s {
+            true => {
+                "k3s agents cannot restart against Xebec, nor serve `kubectl logs` and `exec`: change them over soon."
+            }
+            false => {
+                "`kubectl logs` and `exec` reach a kubelet only if it has `serverTLSBootstrap: true`."
+            }
+        };
+        lines.push(logs.to_owned());
+        lines
+    }
+}
+
+fn counted(counts: &Counts) -> Vec<String> {
+    counts
+        .iter()
+        .map(|(what, count)| format!("{count:>7}  {what}"))
+        .collect()
+}
+
+impl Display for Report<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let survey = self.survey;
+        let moved = format!("{} objects move", survey.moved.values().sum::<u64>());
+        let sections = [
+            (moved.as_str(), counted(&survey.moved)),
+            ("Left out, and not needed", counted(&survey.left_out)),
+            ("Xebec cannot serve", counted(&survey.unsupported)),
+            ("Xebec replaces", self.components(true)),
+            ("Warnings", self.warnings()),
+            ("Flags for each master", self.server_flags()),
+        ];
+        for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+            writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;
+        }
+        Ok(())
+    }
+}

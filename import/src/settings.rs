@@ -1,0 +1,224 @@
+//! The old cluster's address ranges and flags, as far as its objects tell them.
+
+use api_machinery::{ObjectExt, PROTOBUF_MAGIC, is_mirror, parse_stored};
+use cluster_settings::{ClusterSettings, Invalid, Values, joined};
+use ipnet::IpNet;
+use prost::Message;
+use serde_json::Value;
+
+/// Why the cluster's settings are not known.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    #[error("{what} is outside of {ranges}: pass the old cluster's range as --{flag}")]
+    Outside {
+        what: String,
+        ranges: String,
+        flag: &'static str,
+    },
+}
+
+/// What was seen, from the least to the most reliable.
+#[derive(Default)]
+pub struct Sources {
+    kubeadm: Values,
+    /// Of k3s servers, and of the static pods of kube-apiserver and kube-controller-manager.
+    pub flags: Values,
+    /// From the allocators' bitmaps, which stay behind when ServiceCIDRs take over.
+    service_ranges: [Option<String>; 2],
+    in_effect: Values,
+    pod_cidrs: Vec<IpNet>,
+    api_address: Option<std::net::IpAddr>,
+}
+
+/// Field 2 of the envelope is the object, and that of a RangeAllocation its range.
+#[derive(Message)]
+struct SecondField {
+    #[prost(bytes = "vec", tag = "2")]
+    bytes: Vec<u8>,
+}
+
+fn texts(list: &[Value]) -> impl Iterator<Item = &str> {
+    list.iter().filter_map(Value::as_str)
+}
+
+fn set(values: &mut Values, flag: &str, value: &str) {
+    if !value.is_empty() {
+        values.insert(flag.to_owned(), value.to_owned());
+    }
+}
+
+impl Sources {
+    pub fn note_range(&mut self, path: &str, stored: &[u8]) {
+        let second = |bytes: &[u8]| Some(SecondField::decode(bytes).ok()?.bytes);
+        let range = stored.strip_prefix(PROTOBUF_MAGIC).and_then(second);
+        let range = range.and_then(|object| String::from_utf8(second(&object)?).ok());
+        match (path, range.filter(|range| !range.is_empty())) {
+            ("ranges/serviceips", range) => self.service_ranges[0] = range,
+            ("ranges/secondaryserviceips", range) => self.service_ranges[1] = range,
+            ("ranges/servicenodeports", Some(range)) => {
+                set(&mut self.in_effect, "service-node-port-range", &range)
+            }
+            _ => {}
+        }
+    }
+
+    pub fn note(&mut self, resource: &str, object: &Value) {
+        let spec = |field| texts(object.list(&["spec", field]));
+        match (resource, object.namespace(), object.name()) {
+            ("servicecidrs", _, "kubernetes") => {
+                set(&mut self.in_effect, "service-cidr", &joined(spec("cidrs")))
+            }
+            ("services", "kube-system", "kube-dns") => set(
+                &mut self.in_effect,
+                "cluster-dns",
+                &joined(spec("clusterIPs")),
+            ),
+            ("services", "default", "kubernetes") => {
+                self.api_address = object.text(&["spec", "clusterIP"]).parse().ok()
+            }
+            ("configmaps", "kube-system", "kubeadm-config") => {
+                let text = object.text(&["data", "ClusterConfiguration"]);
+                let (config, _) = api_server::parse_yaml(text.as_bytes()).unwrap_or_default();
+                for (flag, field) in [
+                    ("cluster-cidr", "podSubnet"),
+                    ("service-cidr", "serviceSubnet"),
+                    ("cluster-domain", "dnsDomain"),
+                ] {
+                    set(&mut self.kubeadm, flag, config.text(&["networking", field]));
+                }
+            }
+            ("pods", "kube-system", _)
+                if is_mirror(object)
+                    && matches!(
+                        object.label("component"),
+                        Some("kube-apiserver" | "kube-controller-manager")
+                    ) =>
+            {
+                for container in object.list(&["spec", "containers"]) {
+                    self.note_flags(container.list(&["command"]));
+                    self.note_flags(container.list(&["args"]));
+                }
+            }
+            ("nodes", ..) => {
+                self.pod_cidrs
+                    .extend(spec("podCIDRs").filter_map(|cidr| cidr.parse::<IpNet>().ok()));
+                let line = object
+                    .annotation("k3s.io/node-args")
+                    .and_then(|json| parse_stored(json.as_bytes()));
+                if let Some(Value::Array(line)) = line.filter(|line| line[0] == "server") {
+                    self.note_flags(&line);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The values of a flag that is repeated are joined by commas.
+    fn note_flags(&mut self, line: &[Value]) {
+        let (mut words, mut flags) = (texts(line).peekable(), Values::new());
+        while let Some(word) = words.next() {
+            let Some(flag) = word.strip_prefix("--") else {
+                continue;
+            };
+            let apart = || {
+                (
+                    flag,
+                    words
+                        .next_if(|next| !next.starts_with("--"))
+                        .unwrap_or("true"),
+                )
+            };
+            let (flag, value) = match flag.split_once('=').unwrap_or_else(apart) {
+                ("kube-apiserver-arg", inner) => inner.split_once('=').unwrap_or((inner, "true")),
+                own => own,
+            };
+            let held = flags.entry(flag.trim_start_matches('-').to_owned());
+            held.and_modify(|held| *held = format!("{held},{value}"))
+                .or_insert_with(|| value.to_owned());
+        }
+        self.flags.extend(flags);
+    }
+
+    pub fn settings(&self, is_k3s: bool, given: &Values) -> Result<ClusterSettings, SettingsError> {
+        let mut values = self.kubeadm.clone();
+        for flag in [
+            "cluster-cidr",
+            "service-cidr",
+            "cluster-dns",
+            "cluster-domain",
+        ] {
+            set(&mut values, flag, self.flag(flag));
+        }
+        set(
+            &mut values,
+            "service-cidr",
+            &joined(self.service_ranges.iter().flatten()),
+        );
+        for cidr in &self.pod_cidrs {
+            let family = if cidr.addr().is_ipv4() { 4 } else { 6 };
+            values.insert(
+                format!("node-cidr-mask-size-ipv{family}"),
+                cidr.prefix_len().to_string(),
+            );
+        }
+        values.extend(self.in_effect.clone());
+        values.extend(self.network(is_k3s));
+        values.extend(given.clone());
+        let settings = ClusterSettings::new(&values, false)?;
+        let inside = |flag, ranges: &[IpNet], what: &str, used: &IpNet| match ranges
+            .iter()
+            .any(|range| range.contains(used))
+        {
+            true => Ok(()),
+            false => Err(SettingsError::Outside {
+                what: format!("{what} {used}"),
+                ranges: joined(ranges),
+                flag,
+            }),
+        };
+        for cidr in &self.pod_cidrs {
+            inside(
+                "cluster-cidr",
+                &settings.cluster_cidrs,
+                "a Node's podCIDR",
+                cidr,
+            )?;
+        }
+        if let Some(address) = self.api_address {
+            inside(
+                "service-cidr",
+                &settings.service_cidrs,
+                "the Service `kubernetes` at",
+                &address.into(),
+            )?;
+        }
+        Ok(settings)
+    }
+
+    fn flag(&self, name: &str) -> &str {
+        self.flags.get(name).map_or("", String::as_str)
+    }
+
+    /// Xebec does what the k3s process did. What ran in pods runs on, so Xebec's counterpart is off.
+    fn network(&self, is_k3s: bool) -> Values {
+        let mut values = Values::new();
+        let backend = match (is_k3s, self.flag("flannel-backend")) {
+            (false, _) | (_, "none") => "none",
+            (_, "wireguard-native") => "wireguard",
+            _ => "auto",
+        };
+        set(&mut values, "network-backend", backend);
+        for flag in ["disable-kube-proxy", "disable-network-policy"] {
+            values.insert(
+                flag.into(),
+                (!is_k3s || self.flag(flag) == "true").to_string(),
+            );
+        }
+        if !is_k3s || self.flag("disable").contains("servicelb") {
+            set(&mut values, "disable", "servicelb");
+        }
+        values
+    }
+}

@@ -1,0 +1,122 @@
+//! What is learnt about a cluster while its objects pass, and whether it can be imported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_machinery::ObjectExt;
+use cluster_settings::{ClusterSettings, Values};
+use serde_json::Value;
+
+use crate::components::{self, Component};
+use crate::settings::Sources;
+use crate::{Credentials, SettingsError};
+
+/// The minor version of Kubernetes that Xebec serves. Fields of a later one would be lost without a trace.
+const NEWEST_MINOR: u32 = 36;
+
+pub(crate) type Counts = BTreeMap<String, u64>;
+
+pub(crate) fn count(counts: &mut Counts, what: &str) {
+    *counts.entry(what.to_owned()).or_default() += 1;
+}
+
+/// Why the cluster as a whole cannot be imported.
+#[derive(Debug, thiserror::Error)]
+pub enum SurveyError {
+    #[error(
+        "it holds no Kubernetes cluster: the namespace kube-system is missing. Pass the API server's --etcd-prefix if it had one; \
+         `xebec snapshot restore` restores other data of etcd"
+    )]
+    NoCluster,
+    #[error(
+        "it is of Kubernetes 1.{0}, and this Xebec reads up to 1.{NEWEST_MINOR}: use a newer Xebec"
+    )]
+    Newer(u32),
+    #[error(
+        "the CA in --pki-dir is another cluster's: it is not in the ConfigMap kube-system/kube-root-ca.crt"
+    )]
+    OtherCa,
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+}
+
+/// Counts and findings.
+#[derive(Default)]
+pub struct Survey {
+    pub(crate) moved: Counts,
+    pub(crate) left_out: Counts,
+    pub(crate) unsupported: Counts,
+    pub(crate) no_longer_encrypted: BTreeSet<String>,
+    /// With where each was seen.
+    pub(crate) components: BTreeMap<&'static Component, BTreeSet<String>>,
+    pub(crate) sources: Sources,
+    has_kube_system: bool,
+    root_ca: Option<String>,
+    /// The highest of kubelets, API servers and kubeadm's configuration.
+    minor: u32,
+}
+
+impl Survey {
+    pub(crate) fn note(&mut self, resource: &str, object: &Value) {
+        count(&mut self.moved, resource);
+        self.sources.note(resource, object);
+        if let Some((component, place)) = components::find(resource, object) {
+            self.components.entry(component).or_default().insert(place);
+        }
+        match (resource, object.namespace(), object.name()) {
+            ("namespaces", _, "kube-system") => self.has_kube_system = true,
+            ("configmaps", "kube-system", "kube-root-ca.crt") => {
+                self.root_ca = Some(object.text(&["data", "ca.crt"]).to_owned());
+            }
+            ("configmaps", "kube-system", "kubeadm-config") => {
+                self.note_version(
+                    object.text(&["data", "ClusterConfiguration"]),
+                    "kubernetesVersion: v1.",
+                );
+            }
+            ("nodes", ..) => self.note_version(
+                object.text(&["status", "nodeInfo", "kubeletVersion"]),
+                "v1.",
+            ),
+            ("pods", "kube-system", _) => {
+                for container in object.list(&["spec", "containers"]) {
+                    self.note_version(container.text(&["image"]), "kube-apiserver:v1.");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_version(&mut self, text: &str, before_minor: &str) {
+        let minor = text
+            .split_once(before_minor)
+            .and_then(|(_, rest)| rest.split('.').next()?.parse().ok());
+        self.minor = self.minor.max(minor.unwrap_or(0));
+    }
+
+    /// Whether the source has something that Xebec cannot serve.
+    pub fn has_unsupported(&self) -> bool {
+        !self.unsupported.is_empty()
+    }
+
+    /// The settings of the new cluster; those in `given` take precedence.
+    pub fn conclude(
+        &self,
+        credentials: &Credentials,
+        given: &Values,
+    ) -> Result<ClusterSettings, SurveyError> {
+        if !self.has_kube_system {
+            return Err(SurveyError::NoCluster);
+        }
+        if self.minor > NEWEST_MINOR {
+            return Err(SurveyError::Newer(self.minor));
+        }
+        if self
+            .root_ca
+            .as_ref()
+            .is_some_and(|trusted| !credentials.is_trusted_by(trusted))
+        {
+            return Err(SurveyError::OtherCa);
+        }
+        Ok(self.sources.settings(credentials.is_k3s, given)?)
+    }
+}

@@ -1,0 +1,125 @@
+//! What the converter makes of values that the whole-system tests' upstream does not write.
+
+use api_machinery::ObjectExt;
+use cluster_settings::Values;
+use prost::Message;
+use serde_json::{Value, json};
+
+use crate::{Converter, EncryptionConfig};
+
+fn converter() -> Converter {
+    Converter::new("/registry", EncryptionConfig::default())
+}
+
+fn convert(converter: &mut Converter, path: &str, stored: impl AsRef<[u8]>) -> Option<Value> {
+    let converted = converter.convert(format!("/registry/{path}").as_bytes(), stored.as_ref());
+    Some(serde_json::from_slice(&converted.unwrap()?.1).unwrap())
+}
+
+/// An object with the name `a` and nothing else.
+fn protobuf(api_version: &str, kind: &str) -> Vec<u8> {
+    let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
+    let meta = [field(1, api_version.as_bytes()), field(2, kind.as_bytes())].concat();
+    let object = "a".to_owned().encode_to_vec().encode_to_vec();
+    [b"k8s\0".to_vec(), field(1, &meta), field(2, &object)].concat()
+}
+
+#[test]
+fn a_stored_version_is_converted_or_reported() {
+    for (resource, group, kind, stored, expect) in [
+        (
+            "mutatingadmissionpolicies",
+            "admissionregistration.k8s.io",
+            "MutatingAdmissionPolicy",
+            "v1beta1",
+            Some("v1"),
+        ),
+        (
+            "ipaddresses",
+            "networking.k8s.io",
+            "IPAddress",
+            "v1beta1",
+            Some("v1"),
+        ),
+        (
+            "horizontalpodautoscalers",
+            "autoscaling",
+            "HorizontalPodAutoscaler",
+            "v1",
+            Some("v2"),
+        ),
+        (
+            "resourceclaims",
+            "resource.k8s.io",
+            "ResourceClaim",
+            "v1beta2",
+            Some("v1"),
+        ),
+        (
+            "resourceclaims",
+            "resource.k8s.io",
+            "ResourceClaim",
+            "v1beta1",
+            None,
+        ),
+        ("ingress", "networking.k8s.io", "Ingress", "v1beta1", None),
+        (
+            "podgroups",
+            "scheduling.k8s.io",
+            "PodGroup",
+            "v1alpha2",
+            None,
+        ),
+    ] {
+        let stored = format!("{group}/{stored}");
+        let json = json!({"apiVersion": stored, "kind": kind, "metadata": {"name": "a"}});
+        for value in [protobuf(&stored, kind), json.to_string().into_bytes()] {
+            let mut converter = converter();
+            let object = convert(&mut converter, &format!("{resource}/a"), value);
+            let expect = expect.map(|version| format!("{group}/{version}"));
+            assert_eq!(object.as_ref().map(Value::api_version), expect.as_deref());
+            assert_eq!(converter.finish().1.has_unsupported(), expect.is_none());
+        }
+    }
+}
+
+#[test]
+fn k3s_tells_its_settings_and_loses_its_finalizers() {
+    let line = json!([
+        "server",
+        "--cluster-cidr",
+        "10.8.0.0/16",
+        "--disable",
+        "traefik",
+        "--disable-network-policy",
+        "--disable=servicelb"
+    ]);
+    let node = json!({"apiVersion": "v1", "kind": "Node", "spec": {"podCIDRs": ["10.8.0.0/25"]}, "metadata": {
+        "name": "a", "finalizers": ["wrangler.cattle.io/node", "example.com/own"], "annotations": {"k3s.io/node-args": line.to_string()},
+    }});
+    let mut converter = converter();
+    let node = convert(&mut converter, "minions/a", node.to_string()).unwrap();
+    assert!(node.finalizers().eq(["example.com/own"]));
+    let sources = converter.finish().1.sources;
+    let settings = sources.settings(true, &Values::new()).unwrap();
+    assert_eq!(settings.cluster_cidrs[0].to_string(), "10.8.0.0/16");
+    assert_eq!(settings.node_cidr_mask_ipv4, 25);
+    assert!(settings.service_proxy && !settings.network_policy && !settings.service_lb);
+    let other = [("cluster-cidr".to_owned(), "10.9.0.0/16".to_owned())].into();
+    let error = sources.settings(true, &other).unwrap_err().to_string();
+    assert!(error.contains("--cluster-cidr"), "{error}");
+}
+
+#[test]
+fn no_prefix_of_a_ciphertext_decrypts_with_a_wrong_key() {
+    for provider in ["aescbc", "aesgcm", "secretbox"] {
+        let keys = json!({"keys": [{"name": "a:b", "secret": format!("{}=", "A".repeat(43))}]});
+        let config = json!({"kind": "EncryptionConfiguration", "resources": [{"providers": [{provider: keys}]}]});
+        let config = EncryptionConfig::parse(&config.to_string()).unwrap();
+        for length in 0..100 {
+            let value = format!("k8s:enc:{provider}:v1:a:b:{}", "x".repeat(length));
+            let error = config.decrypt(b"/a", value.as_bytes()).unwrap_err();
+            assert!(matches!(error, crate::EncryptionError::WrongKey(..)));
+        }
+    }
+}

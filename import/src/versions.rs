@@ -1,0 +1,146 @@
+//! From the version in which kube-apiserver has stored a built-in object to the one in which Xebec does.
+//!
+//! Upstream stores a kind as beta for a release after it became stable, CRDs always, and never rewrites an object by itself.
+//!
+//! Upstream: `pkg/kubeapiserver/default_storage_factory_builder.go`.
+
+use api_machinery::{
+    Form, Kind, ObjectExt, ObjectMutExt, ProtobufError, Schema, apply_defaults, decode,
+    decode_protobuf, is_protobuf, parse_stored,
+};
+use prost::Message;
+use serde_json::{Value, json};
+
+use crate::ConvertError;
+
+const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
+
+/// Whether its fields have the numbers, types and meanings of those in `v1`.
+fn reads_as_v1(api_version: &str, kind: &str) -> bool {
+    match api_version.split_once('/').unwrap_or_default() {
+        ("flowcontrol.apiserver.k8s.io", version) => version.starts_with("v1beta"),
+        ("resource.k8s.io", "v1beta2") => true,
+        ("resource.k8s.io", "v1beta1") => kind == "DeviceClass",
+        ("networking.k8s.io", "v1beta1") => kind != "Ingress",
+        ("apps" | "extensions" | "discovery.k8s.io", _) => false,
+        (_, version) => version == "v1beta1",
+    }
+}
+
+/// The object with today's defaults, as kube-apiserver 1.36 would read it.
+pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
+    let (schema, v1) = (Schema::global(), kind.api_version("v1"));
+    let (mut object, written_as) = match is_protobuf(stored) {
+        true => from_protobuf(stored, &v1)?,
+        false => {
+            let object = parse_stored(stored)
+                .filter(Value::is_object)
+                .ok_or(ConvertError::Encoding)?;
+            let api_version = object.api_version().to_owned();
+            (object, api_version)
+        }
+    };
+    if reads_as_v1(&written_as, &kind.kind) {
+        object.set(&["apiVersion"], v1);
+    }
+    match written_as.as_str() {
+        BETA_CRD => crd_to_v1(&mut object),
+        "policy/v1beta1" => budget_to_v1(&mut object),
+        _ => {}
+    }
+    api_server::to_storage_version(&mut object);
+    let id = schema.kind(&kind.group, &kind.storage_version, object.kind());
+    let id = id.filter(|_| object.api_version() == kind.api_version(&kind.storage_version));
+    let id = id.ok_or(ConvertError::Version(written_as))?;
+    decode(schema, id, &mut object, Form::Complete)
+        .map_err(|error| ConvertError::Damaged(error.to_string()))?;
+    apply_defaults(schema, id, &mut object);
+    validation::strategy_for(&kind.group, &kind.kind).default(&mut object);
+    object.remove_field(&["metadata", "selfLink"]);
+    object.remove_field(&["metadata", "resourceVersion"]);
+    Ok(object)
+}
+
+/// Also returns the version that it was written in.
+fn from_protobuf(stored: &[u8], v1: &str) -> Result<(Value, String), ConvertError> {
+    let read = |bytes: &[u8]| decode_protobuf(Schema::global(), bytes, ("", ""));
+    let damaged = |error: ProtobufError| ConvertError::Damaged(error.to_string());
+    match read(stored) {
+        Ok(object) => {
+            let api_version = object.api_version().to_owned();
+            Ok((object, api_version))
+        }
+        Err(ProtobufError::Kind { api_version, kind })
+            if api_version != BETA_CRD && reads_as_v1(&api_version, &kind) =>
+        {
+            // Field 1 of the envelope's field 1 is the apiVersion, and in protobuf the last occurrence counts.
+            let retype = v1.to_owned().encode_to_vec().encode_to_vec();
+            Ok((
+                read(&[stored, &retype].concat()).map_err(damaged)?,
+                api_version,
+            ))
+        }
+        Err(ProtobufError::Kind { api_version, .. }) => Err(ConvertError::Version(api_version)),
+        Err(error) => Err(damaged(error)),
+    }
+}
+
+fn rename(object: &mut Value, from: &[&str], to: &[&str]) {
+    if let Some(value) = object.remove_field(from) {
+        object.set(to, value);
+    }
+}
+
+/// In `v1beta1`, what all versions have in common stands once, in `spec`.
+fn crd_to_v1(crd: &mut Value) {
+    let Some(spec) = crd.get_mut("spec") else {
+        return;
+    };
+    spec.set_default(&["preserveUnknownFields"], true);
+    if let Some(name) = spec.remove_field(&["version"]) {
+        spec.set_default(
+            &["versions"],
+            json!([{"name": name, "served": true, "storage": true}]),
+        );
+    }
+    for (from, to) in [
+        ("webhookClientConfig", "clientConfig"),
+        ("conversionReviewVersions", "conversionReviewVersions"),
+    ] {
+        rename(spec, &["conversion", from], &["conversion", "webhook", to]);
+    }
+    rename(spec, &["validation"], &["schema"]);
+    let common = [
+        "schema",
+        "subresources",
+        "additionalPrinterColumns",
+        "selectableFields",
+    ];
+    let common = common.map(|field| Some((field, spec.remove_field(&[field])?)));
+    for version in items(spec, "versions") {
+        for (field, value) in common.iter().flatten() {
+            version.set(&[field], value.clone());
+        }
+        for column in items(version, "additionalPrinterColumns") {
+            rename(column, &["JSONPath"], &["jsonPath"]);
+        }
+    }
+}
+
+fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
+    object
+        .get_mut(field)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+}
+
+/// An empty selector selected no pod, and selects all in `v1`. Each version says the other's meaning with a reserved label.
+fn budget_to_v1(budget: &mut Value) {
+    let reserved = |operator: &str| json!({"matchExpressions": [{"key": "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match", "operator": operator}]});
+    match budget.pointer_mut("/spec/selector") {
+        Some(selector) if *selector == json!({}) => *selector = reserved("Exists"),
+        Some(selector) if *selector == reserved("DoesNotExist") => *selector = json!({}),
+        _ => {}
+    }
+}

@@ -1,0 +1,255 @@
+//! etcd-snapshot: reads what `etcdctl snapshot save` writes, a bbolt file and its SHA-256. It never writes, and knows no store.
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/schema`.
+
+mod bbolt;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use bytes::Bytes;
+use prost::Message;
+use xebec_proto::mvccpb::KeyValue;
+
+use bbolt::Database;
+
+/// The last version of etcd whose schema is known.
+const NEWEST: (u32, u32) = (3, 7);
+/// A database is a multiple of this, so its length says whether a checksum follows.
+const SECTOR: u64 = 512;
+/// A key of the history: revision, `_`, sub-revision. A deletion's has a `t` behind it.
+const REVISION_KEY: usize = 17;
+
+/// Why a file cannot be read as a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it is not a snapshot of etcd's v3 data: save one with `etcdctl snapshot save`")]
+    Foreign,
+    #[error("it is cut off after {size} of at least {needed} bytes: copy or save it again")]
+    Truncated { size: u64, needed: u64 },
+    #[error("it is damaged in {0}: copy or save it again")]
+    Damaged(&'static str),
+    #[error("its SHA-256 does not match: copy or save it again")]
+    Checksum,
+    #[error(
+        "it does not end with a checksum: save it again, or pass --skip-hash-check if it is member/snap/db of an etcd that \
+         was stopped cleanly"
+    )]
+    NoChecksum,
+    #[error("it is of {0}, which is newer than this program reads: use a newer Xebec")]
+    Newer(String),
+}
+
+/// One entry of the history. Of a deletion, only key and `mod_revision` are set.
+pub struct Change {
+    pub is_deletion: bool,
+    pub kv: KeyValue,
+}
+
+#[derive(Clone, Message)]
+pub struct Lease {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// As it was granted, in seconds.
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+}
+
+/// Users with the hashes of their passwords, and roles.
+pub struct Auth {
+    pub is_enabled: bool,
+    /// Eight bytes, big-endian.
+    pub revision: Bytes,
+    /// Each name with its message of `authpb`.
+    pub users: Vec<(Bytes, Bytes)>,
+    pub roles: Vec<(Bytes, Bytes)>,
+}
+
+/// What `etcdctl snapshot status` of etcd 3.5 shows.
+#[derive(Default)]
+pub struct Status {
+    pub hash: u32,
+    pub revision: i64,
+    pub rows: u64,
+    pub size: u64,
+}
+
+/// Whether the file begins as etcd's snapshots do.
+pub fn is_snapshot(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| bbolt::has_magic(&file))
+}
+
+/// An open snapshot.
+pub struct Snapshot {
+    database: Database,
+    buckets: BTreeMap<Bytes, Bytes>,
+}
+
+impl Snapshot {
+    pub fn open(path: &Path, skip_hash_check: bool) -> Result<Self, Error> {
+        let file = File::open(path)?;
+        let database = Database::open(file.try_clone()?)?;
+        if !skip_hash_check {
+            check_hash(&file)?;
+        }
+        let buckets = database.buckets()?.collect::<Result<_, _>>()?;
+        let snapshot = Self { database, buckets };
+        let has = |name: &str| snapshot.buckets.contains_key(name.as_bytes());
+        if !has("key") || !has("meta") {
+            return Err(Error::Foreign);
+        }
+        let version = snapshot.get("meta", "storageVersion")?;
+        let version = String::from_utf8_lossy(&version);
+        let mut numbers = version.split('.').map(|n| n.parse().unwrap_or(0));
+        match numbers.next().zip(numbers.next()) > Some(NEWEST) {
+            true => Err(Error::Newer(format!("etcd {version}"))),
+            false => Ok(snapshot),
+        }
+    }
+
+    /// None for a bucket that is absent.
+    fn rows(
+        &self,
+        bucket: &'static str,
+    ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), Error>>, Error> {
+        let header = self.buckets.get(bucket.as_bytes());
+        let rows = header.map(|header| self.database.rows(header));
+        Ok(rows.transpose()?.into_iter().flatten())
+    }
+
+    /// Empty if it is absent. For small buckets.
+    fn get(&self, bucket: &'static str, key: &str) -> Result<Bytes, Error> {
+        let mut all: BTreeMap<_, _> = self.rows(bucket)?.collect::<Result<_, _>>()?;
+        Ok(all.remove(key.as_bytes()).unwrap_or_default())
+    }
+
+    /// The history, oldest first.
+    pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, Error>>, Error> {
+        Ok(self.rows("key")?.map(|row| {
+            let (key, value) = row?;
+            let kv = KeyValue::decode(value)
+                .ok()
+                .filter(|_| key.len() >= REVISION_KEY);
+            let mut kv = kv.ok_or(Error::Damaged("a key"))?;
+            kv.mod_revision = big_endian(&key);
+            let is_deletion = key.len() > REVISION_KEY;
+            Ok(Change { is_deletion, kv })
+        }))
+    }
+
+    /// Finds the last version of each key that exists. Memory grows with the keys, not with the values.
+    pub fn latest(self) -> Result<Latest, Error> {
+        let (mut revision, mut last) = (self.compacted()?, HashMap::new());
+        for (index, change) in self.changes()?.enumerate() {
+            let Change { is_deletion, kv } = change?;
+            revision = revision.max(kv.mod_revision);
+            match is_deletion {
+                true => last.remove(&kv.key[..]),
+                false => last.insert(kv.key.to_vec(), index),
+            };
+        }
+        Ok(Latest {
+            snapshot: self,
+            revision,
+            positions: last.into_values().collect(),
+        })
+    }
+
+    /// The revision of the last compaction, finished or not; 0 if there was none.
+    pub fn compacted(&self) -> Result<i64, Error> {
+        let revision = |key| self.get("meta", key).map(|value| big_endian(&value));
+        Ok(revision("finishedCompactRev")?
+            .max(revision("scheduledCompactRev")?)
+            .max(0))
+    }
+
+    pub fn leases(&self) -> Result<Vec<Lease>, Error> {
+        let decode = |value: Bytes| Lease::decode(value).map_err(|_| Error::Damaged("a lease"));
+        self.rows("lease")?.map(|row| decode(row?.1)).collect()
+    }
+
+    pub fn auth(&self) -> Result<Auth, Error> {
+        Ok(Auth {
+            is_enabled: self.get("auth", "authEnabled")?[..] == [1],
+            revision: self.get("auth", "authRevision")?,
+            users: self.rows("authUsers")?.collect::<Result<_, _>>()?,
+            roles: self.rows("authRoles")?.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Reads every row.
+    pub fn status(&self) -> Result<Status, Error> {
+        let mut status = Status {
+            size: self.database.size(),
+            ..Status::default()
+        };
+        for (name, header) in &self.buckets {
+            status.hash = crc32c::crc32c_append(status.hash, name);
+            for row in self.database.rows(header)? {
+                let (key, value) = row?;
+                status.hash = crc32c::crc32c_append(status.hash, &key);
+                status.hash = crc32c::crc32c_append(status.hash, &value);
+                status.rows += 1;
+                if name == "key" {
+                    status.revision = big_endian(&key);
+                }
+            }
+        }
+        Ok(status)
+    }
+}
+
+/// A snapshot without its history.
+pub struct Latest {
+    snapshot: Snapshot,
+    pub revision: i64,
+    /// Among the changes.
+    positions: HashSet<usize>,
+}
+
+impl Latest {
+    pub fn keys(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// Visits every key with its value.
+    pub fn read<E: From<Error>>(
+        &self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for (index, change) in self.snapshot.changes()?.enumerate() {
+            let kv = change?.kv;
+            if self.positions.contains(&index) {
+                visit(&kv.key, &kv.value)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn big_endian(bytes: &[u8]) -> i64 {
+    bytes.first_chunk().map_or(0, |n| i64::from_be_bytes(*n))
+}
+
+fn check_hash(mut file: &File) -> Result<(), Error> {
+    let size = file.metadata()?.len();
+    if size % SECTOR != SHA256_OUTPUT_LEN as u64 {
+        return Err(Error::NoChecksum);
+    }
+    let (mut sum, mut block) = (Context::new(&SHA256), vec![0; 1 << 20]);
+    let mut database = file.take(size - size % SECTOR);
+    while let read @ 1.. = database.read(&mut block)? {
+        sum.update(&block[..read]);
+    }
+    let mut stated = [0; SHA256_OUTPUT_LEN];
+    file.read_exact(&mut stated)?;
+    match sum.finish().as_ref() == stated {
+        true => Ok(()),
+        false => Err(Error::Checksum),
+    }
+}

@@ -1,0 +1,261 @@
+//! A folder of snapshots in S3-compatible storage. An object appears whole or not at all.
+
+use std::fmt;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use futures::{StreamExt, stream};
+use jiff::Timestamp;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path as Key;
+use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use tokio::io::AsyncReadExt;
+
+use super::Saved;
+use crate::cli::s3::{BucketLookup, S3Args};
+use crate::pem_file;
+
+/// What one request carries, and a transfer holds in memory.
+const PART_BYTES: u64 = 8 << 20;
+const RETRIES: usize = 3;
+const AMAZON: &str = "s3.amazonaws.com";
+
+#[derive(Clone)]
+pub struct Bucket {
+    client: AmazonS3,
+    name: String,
+    folder: Key,
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(format!("s3://{}/{}", self.name, self.folder).trim_end_matches('/'))
+    }
+}
+
+fn given(flag: &Option<String>) -> Option<&str> {
+    flag.as_deref()
+        .map(str::trim)
+        .filter(|text| !text.is_empty())
+}
+
+/// The URL of the bucket.
+fn url(args: &S3Args, bucket: &str) -> Result<String> {
+    let is_name = |text: &str| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    };
+    ensure!(
+        is_name(bucket),
+        "--etcd-s3-bucket: {bucket:?} is not a bucket's name; a folder goes into --etcd-s3-folder"
+    );
+    ensure!(
+        is_name(&args.etcd_s3_region),
+        "--etcd-s3-region: expected a name such as eu-west-1"
+    );
+    let endpoint = given(&args.etcd_s3_endpoint)
+        .unwrap_or(AMAZON)
+        .trim_end_matches('/');
+    let (scheme, host) = match (endpoint.split_once("://"), args.etcd_s3_insecure) {
+        (Some(both @ ("http" | "https", _)), _) => both,
+        (_, true) => ("http", endpoint),
+        (_, false) => ("https", endpoint),
+    };
+    let host = match host {
+        AMAZON => &format!("s3.{}.amazonaws.com", args.etcd_s3_region),
+        host => host,
+    };
+    let by_dns = match args.etcd_s3_bucket_lookup_type {
+        BucketLookup::Auto => host.ends_with(".amazonaws.com") && !bucket.contains('.'),
+        lookup => lookup == BucketLookup::Dns,
+    };
+    let url = match by_dns {
+        true => format!("{scheme}://{bucket}.{host}"),
+        false => format!("{scheme}://{host}/{bucket}"),
+    };
+    ensure!(
+        !host.contains("://") && url.parse::<http::Uri>().is_ok() && url::Url::parse(&url).is_ok(),
+        "--etcd-s3-endpoint: {url:?} is not a valid URL; expected HOST[:PORT]"
+    );
+    Ok(url)
+}
+
+fn client_options(args: &S3Args, url: &str) -> Result<ClientOptions> {
+    let mut options = ClientOptions::new()
+        .with_allow_http(url.starts_with("http:"))
+        .with_allow_invalid_certificates(args.etcd_s3_skip_ssl_verify)
+        .with_timeout(args.etcd_s3_timeout);
+    if let Some(file) = &args.etcd_s3_endpoint_ca {
+        let pem = pem_file::authorities(("etcd-s3-endpoint-ca", file))?;
+        for ca in Certificate::from_pem_bundle(pem.as_bytes())? {
+            options = options.with_root_certificate(ca);
+        }
+    }
+    Ok(match given(&args.etcd_s3_proxy) {
+        Some(proxy) => options.with_proxy_url(proxy),
+        None => options,
+    })
+}
+
+/// On one line, and without the causes that its text repeats.
+fn brief(error: object_store::Error) -> anyhow::Error {
+    anyhow!(health::describe(&error).replace('\n', " "))
+}
+
+impl Bucket {
+    /// Checks the flags, and sends nothing.
+    pub fn new(args: &S3Args) -> Result<Self> {
+        let name = given(&args.etcd_s3_bucket).context("--etcd-s3 needs --etcd-s3-bucket")?;
+        let url = url(args, name)?;
+        // Without them the client would ask a cloud's metadata address.
+        let Some((access_key, secret_key)) =
+            given(&args.etcd_s3_access_key).zip(given(&args.etcd_s3_secret_key))
+        else {
+            bail!(
+                "--etcd-s3 needs --etcd-s3-access-key and --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            );
+        };
+        let mut builder = AmazonS3Builder::new()
+            .with_client_options(client_options(args, &url)?)
+            .with_retry(RetryConfig {
+                max_retries: RETRIES,
+                ..RetryConfig::default()
+            })
+            .with_region(&args.etcd_s3_region)
+            .with_bucket_name(name)
+            // The URL has the bucket in either style, so the client must not add it.
+            .with_endpoint(url)
+            .with_virtual_hosted_style_request(true)
+            // Not every storage has it.
+            .with_disable_bulk_delete(true)
+            .with_access_key_id(access_key)
+            .with_secret_access_key(secret_key);
+        if let Some(token) = given(&args.etcd_s3_session_token) {
+            builder = builder.with_token(token);
+        }
+        Ok(Self {
+            client: builder.build().map_err(brief).context("--etcd-s3")?,
+            name: name.to_owned(),
+            folder: Key::parse(given(&args.etcd_s3_folder).unwrap_or_default())
+                .context("--etcd-s3-folder")?,
+        })
+    }
+
+    fn key(&self, name: &str) -> Result<Key> {
+        Ok(Key::parse(format!("{}/{name}", self.folder))?)
+    }
+
+    /// All objects of the folder, the oldest first.
+    pub async fn list(&self) -> Result<Vec<Saved>> {
+        let listed = self.client.list_with_delimiter(Some(&self.folder)).await;
+        let listed = listed
+            .map_err(brief)
+            .with_context(|| format!("cannot list {self}"))?;
+        let saved = listed.objects.into_iter().filter_map(|object| {
+            Some(Saved {
+                time: Timestamp::from_second(object.last_modified.timestamp()).ok()?,
+                name: object.location.filename()?.to_owned(),
+                size: object.size,
+            })
+        });
+        let mut saved: Vec<_> = saved.collect();
+        saved.sort();
+        Ok(saved)
+    }
+
+    /// Under the file's name.
+    pub async fn upload(&self, file: &Path) -> Result<()> {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let uploaded = self.put(file, &self.key(&name)?).await;
+        uploaded.with_context(|| format!("cannot upload {} to {self}", file.display()))
+    }
+
+    async fn put(&self, file: &Path, key: &Key) -> Result<()> {
+        let mut file = tokio::fs::File::open(file).await?;
+        let mut part = read_part(&mut file).await?;
+        if (part.len() as u64) < PART_BYTES {
+            return self
+                .client
+                .put(key, part.into())
+                .await
+                .map(drop)
+                .map_err(brief);
+        }
+        let mut upload = self.client.put_multipart(key).await.map_err(brief)?;
+        let send = async {
+            while !part.is_empty() {
+                upload.put_part(part.into()).await.map_err(brief)?;
+                part = read_part(&mut file).await?;
+            }
+            upload.complete().await.map(drop).map_err(brief)
+        };
+        let sent = send.await;
+        if sent.is_err() {
+            // The first error says more.
+            let _ = upload.abort().await;
+        }
+        sent
+    }
+
+    /// The file gets its name once its checksums were verified.
+    pub async fn download(&self, saved: &Saved, file: &Path) -> Result<()> {
+        let key = &self.key(&saved.name)?;
+        let starts = stream::iter((0..saved.size).step_by(PART_BYTES as usize));
+        let parts = starts.then(|start| async move {
+            let range = start..saved.size.min(start + PART_BYTES);
+            self.client.get_range(key, range).await.map_err(brief)
+        });
+        let downloaded = super::save(file, Box::pin(parts)).await.map(drop);
+        downloaded.with_context(|| format!("cannot download {self}/{}", saved.name))
+    }
+
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let deleted = self.client.delete(&self.key(name)?).await;
+        deleted
+            .map_err(brief)
+            .with_context(|| format!("cannot delete {self}/{name}"))
+    }
+}
+
+async fn read_part(file: &mut tokio::fs::File) -> Result<Vec<u8>> {
+    let mut part = Vec::with_capacity(PART_BYTES as usize);
+    file.take(PART_BYTES).read_to_end(&mut part).await?;
+    Ok(part)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        s3: S3Args,
+    }
+
+    #[test]
+    fn flags_make_the_url_of_the_bucket() {
+        for (flags, expect) in [
+            (
+                "--s3-region=eu-west-1",
+                Some("https://b.s3.eu-west-1.amazonaws.com"),
+            ),
+            ("--s3-endpoint=nas:9000", Some("https://nas:9000/b")),
+            (
+                "--s3-endpoint=[::1]:9000 --s3-insecure",
+                Some("http://[::1]:9000/b"),
+            ),
+            (
+                "--s3-endpoint=http://nas/ --s3-bucket-lookup-type=dns",
+                Some("http://b.nas"),
+            ),
+            ("--s3-endpoint=s3://nas", None),
+            ("--s3-endpoint=nas:port", None),
+        ] {
+            let args = Flags::parse_from(["xebec"].into_iter().chain(flags.split(' '))).s3;
+            assert_eq!(url(&args, "b").ok().as_deref(), expect, "{flags}");
+        }
+    }
+}

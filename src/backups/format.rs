@@ -1,0 +1,75 @@
+//! Status and restore of a snapshot file, whether Xebec or etcd has saved it.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use etcd_snapshot::{Change, Snapshot};
+use health::describe;
+use raft_store::{EventKind, KeyValue, Loader, RestoreOptions, SnapshotStatus};
+
+/// Reads the file through, and checks it.
+pub fn status(file: &Path) -> Result<SnapshotStatus> {
+    if !etcd_snapshot::is_snapshot(file) {
+        return raft_store::snapshot_status(file).map_err(|error| anyhow!(describe(&error)));
+    }
+    let status = Snapshot::open(file, false).and_then(|snapshot| snapshot.status());
+    let status =
+        status.with_context(|| format!("cannot use etcd's snapshot {}", file.display()))?;
+    Ok(SnapshotStatus {
+        hash: status.hash,
+        revision: status.revision,
+        total_key: status.rows,
+        total_size: status.size,
+        cluster_id: 0,
+    })
+}
+
+/// Makes the data directory of one member of a new cluster.
+pub fn restore(file: &Path, options: &RestoreOptions) -> Result<()> {
+    if !etcd_snapshot::is_snapshot(file) {
+        return raft_store::restore(file, options).map_err(|error| anyhow!(describe(&error)));
+    }
+    restore_etcd(file, options)
+        .with_context(|| format!("cannot restore etcd's snapshot {}", file.display()))
+}
+
+fn restore_etcd(file: &Path, options: &RestoreOptions) -> Result<()> {
+    ensure!(
+        !options.data_dir.ends_with("server/store"),
+        "a master stores objects in another form than kube-apiserver: use `xebec import`"
+    );
+    let snapshot = Snapshot::open(file, options.skip_hash_check)?;
+    raft_store::restore_with(options, snapshot.status()?.hash, |loader| {
+        load(&snapshot, loader)
+    })
+}
+
+fn load(snapshot: &Snapshot, loader: &mut Loader) -> Result<()> {
+    let auth = snapshot.auth()?;
+    ensure!(
+        auth.users.is_empty() && auth.roles.is_empty(),
+        "it has users or roles: delete them in etcd first"
+    );
+    for lease in snapshot.leases()? {
+        loader.lease(lease.id, lease.ttl);
+    }
+    for change in snapshot.changes()? {
+        let Change { is_deletion, kv } = change?;
+        let kind = if is_deletion {
+            EventKind::Delete
+        } else {
+            EventKind::Put
+        };
+        let kv = KeyValue {
+            key: kv.key,
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            version: kv.version,
+            value: kv.value,
+            lease: kv.lease,
+        };
+        loader.change(kind, kv)?;
+    }
+    loader.compacted(snapshot.compacted()?);
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! Copies a master's newest scheduled snapshot to the bucket, and prunes there. Local snapshots never wait for it.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use health::Check;
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use super::{Bucket, Folder, Report};
+
+pub const FIX: &str = "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
+const RETRY: Duration = Duration::from_secs(60);
+
+/// `folder` has the retention of the bucket. The first round runs at once, so that wrong flags show before a snapshot is due.
+pub async fn run(
+    bucket: Bucket,
+    folder: Folder,
+    mut report: watch::Receiver<Report>,
+    check: Check,
+) {
+    loop {
+        let latest = report.borrow().last_good;
+        let synced = sync(&bucket, &folder, latest).await;
+        check.record(&synced.as_ref().map_err(|error| format!("{error:#}")));
+        let newer = async {
+            report
+                .wait_for(|report| report.last_good != latest)
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            is_open = newer => if !is_open { return },
+            () = tokio::time::sleep(RETRY), if synced.is_err() => {}
+        }
+    }
+}
+
+async fn sync(bucket: &Bucket, folder: &Folder, latest: Option<Timestamp>) -> Result<()> {
+    let listed = bucket.list().await?;
+    let Some(latest) = latest else { return Ok(()) };
+    let name = folder.name(latest);
+    if listed.iter().all(|saved| saved.name != name) {
+        bucket.upload(&folder.file(latest)).await?;
+        tracing::info!(name, %bucket, "uploaded a snapshot");
+    }
+    let ours = listed.iter().filter_map(|saved| folder.taken(&saved.name));
+    for taken in folder.surplus(ours.collect(), latest) {
+        bucket.delete(&folder.name(taken)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,41 @@
+//! A connection to one member of etcd or of a store, by etcdctl's flags.
+
+use anyhow::{Context, Result, bail, ensure};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
+
+use crate::cli::snapshot::ClientTlsArgs;
+use crate::pem_file;
+
+pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
+    ensure!(
+        !url.contains(','),
+        "snapshot must be requested to one selected node, not multiple {url}"
+    );
+    let url = match url.contains("://") {
+        true => url.to_owned(),
+        false => format!("http://{url}"),
+    };
+    let mut endpoint = Channel::from_shared(url.clone()).context("--endpoints")?;
+    if url.starts_with("https://") {
+        endpoint = endpoint.tls_config(tls(args)?)?;
+    }
+    let connected = endpoint.connect().await;
+    connected.with_context(|| format!("cannot connect to {url}"))
+}
+
+fn tls(args: &ClientTlsArgs) -> Result<ClientTlsConfig> {
+    let mut tls = ClientTlsConfig::new();
+    match &args.cacert {
+        Some(ca) => {
+            tls = tls.ca_certificate(Certificate::from_pem(pem_file::authorities((
+                "cacert", ca,
+            ))?))
+        }
+        None => bail!("an https endpoint needs --cacert"),
+    }
+    if let (Some(cert), Some(key)) = (&args.cert, &args.key) {
+        let (cert, key) = pem_file::identity(("cert", cert), ("key", key))?;
+        tls = tls.identity(Identity::from_pem(cert, key));
+    }
+    Ok(tls)
+}

@@ -1,0 +1,55 @@
+//! `xebec snapshot list`: the snapshots on this machine and in the bucket.
+
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+
+use super::human;
+use crate::backups::Saved;
+use crate::cli::snapshot::ListArgs;
+use crate::commands::local_master::LocalMaster;
+
+pub async fn run(args: ListArgs) -> Result<()> {
+    let master = LocalMaster::find(args.data_dir.as_deref())?;
+    let mut table = Table::new();
+    table
+        .load_preset(NOTHING)
+        .set_header(["NAME", "LOCATION", "SIZE", "SAVED"]);
+    let mut add = |location: String, all: Vec<Saved>| {
+        for Saved { time, name, size } in all {
+            table.add_row([name, location.clone(), human(size), format!("{time:.0}")]);
+        }
+    };
+    let folder = args
+        .etcd_snapshot_dir
+        .unwrap_or_else(|| master.snapshot_dir());
+    add(folder.display().to_string(), local(&folder)?);
+    // The local ones are shown also when the bucket is out of reach.
+    let remote = match master.bucket(&args.s3)? {
+        Some(bucket) => bucket.list().await.map(|all| add(bucket.to_string(), all)),
+        None => Ok(()),
+    };
+    let _ = writeln!(std::io::stdout().lock(), "{}", table.trim_fmt());
+    remote
+}
+
+fn local(folder: &Path) -> Result<Vec<Saved>> {
+    let entries = match std::fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(|| format!("cannot read {}", folder.display()))?,
+    };
+    let saved = entries.flatten().filter_map(|entry| {
+        let file = entry.metadata().ok()?;
+        Some(Saved {
+            time: file.modified().ok()?.try_into().ok()?,
+            name: entry.file_name().into_string().ok()?,
+            size: file.len(),
+        })
+    });
+    let mut saved: Vec<_> = saved.filter(Saved::is_snapshot).collect();
+    saved.sort();
+    Ok(saved)
+}
