@@ -48,6 +48,13 @@ if [ ! -x "$folder/bin/coredns" ] && command -v micromamba >/dev/null; then
     echo "==> Installing kube-proxy and CoreDNS"
     micromamba create --yes --quiet --prefix "$folder" --channel conda-forge kubernetes-node coredns >/dev/null
 fi
+for pair in s3:seaweedfs=4.18 kubernetes:kubernetes-server=1.34; do
+    folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/${pair%:*}"
+    if [ ! -d "$folder/bin" ] && command -v micromamba >/dev/null; then
+        echo "==> Installing ${pair#*:}"
+        micromamba create --yes --quiet --prefix "$folder" --channel conda-forge "${pair#*:}" >/dev/null
+    fi
+done
 
 # Debian 12's etcd 3.4 on every distribution. Only unpacked: the package would start a service on the ports of Xebec's store.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/etcd-3.4"

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(install containerd upgrade load cargo-install vm chaos)
+all=(install containerd upgrade import load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 run_part() {
@@ -16,7 +16,7 @@ run_part() {
         done
         return $status
         ;;
-    install | upgrade | load) scripts/test.sh --profile "$1" ;;
+    install | upgrade | import | load) scripts/test.sh --profile "$1" ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;
     chaos) run_part chaos-store && run_part chaos-cluster && run_part chaos-nodes ;;

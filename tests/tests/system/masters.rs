@@ -2,8 +2,10 @@
 
 mod ca_rotation;
 mod high_availability;
+mod import;
 mod join;
 mod kubeadm;
+mod s3;
 mod snapshots;
 mod with_nodes;
 mod witness;

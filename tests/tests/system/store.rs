@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod disasters;
 mod etcd_compare;
+mod etcd_snapshots;
 mod etcdctl;
 mod etcdctl_cluster;
 pub mod etcdctl_load;

@@ -1,0 +1,33 @@
+//! A running cluster of upstream's programs is imported, and its node changes over.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use tests::{binary, cache, etcd_3_5, example_images, kubectls, repository, run};
+
+#[test]
+fn an_upstream_cluster_goes_on() -> Result<()> {
+    let upstream = cache().context("no home directory")?.join("kubernetes/bin");
+    if !upstream.exists() {
+        skip::because(skip::missing_tool("kube-apiserver"));
+        return Ok(());
+    }
+    let links = tempfile::tempdir()?;
+    std::os::unix::fs::symlink(
+        kubectls().first().context("no kubectl")?,
+        links.path().join("kubectl"),
+    )?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let ours = [upstream, etcd_3_5("etcd")?.with_file_name("")].into_iter();
+    let all = ours
+        .chain(std::env::split_paths(&path))
+        .chain([links.path().to_owned()]);
+    let mut python = Command::new("python3");
+    python.env("PATH", std::env::join_paths(all)?).arg("-B");
+    python.arg(repository().join("tests/tests/system/long/import/takeover.py"));
+    println!(
+        "{}",
+        run(python.args([binary()?, example_images()?]), "")?.ok()?
+    );
+    Ok(())
+}

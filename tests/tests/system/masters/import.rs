@@ -1,0 +1,146 @@
+//! `xebec import` from a real etcd, with keys in k3s' layout, and what it rejects. `long::import` has a whole upstream cluster.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tests::{Cluster, Etcdctl, Output, Program, StoreProcess, binary, contains, run};
+
+const K3S: &str = "mkdir db tls; cd tls
+    for ca in server-ca client-ca request-header-ca; do
+        openssl ecparam -name prime256v1 -genkey -out $ca.key
+        openssl req -x509 -key $ca.key -subj /CN=$ca -out $ca.crt
+    done
+    openssl genrsa -traditional -out service.key 2048
+    openssl req -x509 -key service.key -subj /CN=admin/O=system:masters -CA client-ca.crt -CAkey client-ca.key -out admin.crt \
+        -addext basicConstraints=CA:FALSE";
+
+fn shell(folder: &Path, script: &str) -> Result<Output> {
+    run(
+        Command::new("sh")
+            .current_dir(folder)
+            .env("XEBEC", binary()?)
+            .args(["-ec", script]),
+        "",
+    )
+}
+
+/// An etcd with a few objects, and their snapshot as `db/saved`.
+fn old_cluster() -> Result<(StoreProcess, Etcdctl)> {
+    let etcd = StoreProcess::start(Program::Etcd35, &[])?;
+    let etcdctl = Etcdctl::all(&etcd)?.remove(0);
+    shell(etcd.directory(), K3S)?.ok()?;
+    let meta = json!({"namespace": "kube-system", "name": "a", "uid": "old"});
+    let spec = json!({"type": "NodePort", "clusterIP": "10.43.0.80", "ports": [{"port": 80, "nodePort": 30080}]});
+    for (key, mut object) in [
+        (
+            "namespaces/kube-system",
+            json!({"kind": "Namespace", "metadata": {"name": "kube-system"}}),
+        ),
+        (
+            "secrets/kube-system/a",
+            json!({"kind": "Secret", "metadata": meta, "data": {"k": "b3BlbiBzZXNhbWUh"}}),
+        ),
+        (
+            "services/specs/kube-system/a",
+            json!({"kind": "Service", "metadata": meta, "spec": spec}),
+        ),
+    ] {
+        object["apiVersion"] = "v1".into();
+        etcdctl
+            .run(&format!("put /registry/{key}"), &object.to_string())?
+            .ok()?;
+    }
+    etcdctl.ok(&format!(
+        "snapshot save {}/db/saved",
+        etcd.directory().display()
+    ))?;
+    Ok((etcd, etcdctl))
+}
+
+#[test]
+fn objects_and_credentials_move() -> Result<()> {
+    let (etcd, _) = old_cluster()?;
+    let mut cluster = Cluster::control_plane()?;
+    cluster.stop()?;
+    let (old, data) = (etcd.directory(), cluster.data_dir().display().to_string());
+    let import = format!("$XEBEC import db/saved --data-dir {data}");
+    contains(&shell(old, &import)?.stderr, "holds a master already")?;
+    let script = format!(
+        "rm -r {data}/server; {import} --dry-run; test ! -e {data}/server; {import}; ! grep -r b3BlbiBzZXNhbWUh {data}"
+    );
+    contains(&shell(old, &script)?.ok()?, "3 objects move")?;
+    cluster.spawn()?;
+    cluster.wait_ready()?;
+    let curl = format!(
+        "curl --noproxy '*' --cacert tls/server-ca.crt --cert tls/admin.crt --key tls/service.key \
+         https://127.0.0.1:{}/api/v1/namespaces/kube-system/secrets/a",
+        cluster.port()
+    );
+    let secret = shell(old, &curl)?.ok()?;
+    contains(&secret, "b3BlbiBzZXNhbWUh")?;
+    contains(&secret, "\"old\"")?;
+    let taken = cluster.kubectl()?.fail(
+        "create service clusterip b --tcp 80 --clusterip 10.43.0.80",
+        "",
+    )?;
+    contains(&taken, "already allocated")
+}
+
+#[test]
+fn a_rejection_names_its_cause_and_leaves_nothing() -> Result<()> {
+    let (etcd, etcdctl) = old_cluster()?;
+    let check = |before: &str, source: &str, expect: &str| {
+        let output = shell(
+            etcd.directory(),
+            &format!("{before}\n$XEBEC import {source} --data-dir new"),
+        )?;
+        ensure!(
+            !output.success && !etcd.directory().join("new").exists(),
+            "{expect}"
+        );
+        contains(&output.stderr, expect)
+    };
+    for (make, expect) in [
+        ("head -c 9000 db/saved", "cut off"),
+        ("head -c -32 db/saved", "--skip-hash-check"),
+        ("sed s/NodePort/NodeSort/ db/saved", "SHA-256"),
+        ("gzip <db/saved", "unpack"),
+        ("echo text", "neither"),
+    ] {
+        check(&format!("{make} >db/bad"), "db/bad", expect)?;
+    }
+    check("", "db/saved --etcd-prefix /other", "no Kubernetes cluster")?;
+    check("", "db/saved --pki-dir db", "ca.crt is missing")?;
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": "v1.37.0"}}});
+    let ca = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": "kube-root-ca.crt"}});
+    for (key, value, expect) in [
+        (
+            "secrets/a/b",
+            "k8s:enc:kms:v2:vault:x",
+            "KMS plugin \"vault\"",
+        ),
+        (
+            "secrets/a/b",
+            "k8s:enc:aescbc:v1:k:x",
+            "--encryption-provider-config",
+        ),
+        ("podgroups/a/b", "{}", "--skip-unsupported"),
+        ("minions/a", &node.to_string(), "Kubernetes 1.37"),
+        (
+            "configmaps/kube-system/kube-root-ca.crt",
+            &ca.to_string(),
+            "another cluster's",
+        ),
+    ] {
+        etcdctl.run(&format!("put /registry/{key}"), value)?.ok()?;
+        check(
+            "",
+            &format!("--endpoints 127.0.0.1:{} --pki-dir tls", etcd.port()),
+            expect,
+        )?;
+        etcdctl.ok(&format!("del /registry/{key}"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Snapshots in S3-compatible storage, with SeaweedFS on loopback.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use tests::{
+    Certificates, Cluster, Output, Process, binary, cache, contains, eventually, free_port, run,
+    xebec,
+};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// With the bucket `backups`, over HTTPS. Its other ports are the defaults, which are free in a sandbox.
+fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
+    let identity = json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
+    std::fs::write(
+        folder.join("s3.json"),
+        json!({"identities": [identity]}).to_string(),
+    )?;
+    let flags = format!(
+        "server -dir=. -ip=127.0.0.1 -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=256 -volume.max=32 \
+         -volume.minFreeSpace=0 -filer.localSocket=filer.sock -s3 -s3.localSocket=s3.sock -s3.config=s3.json -s3.port.iceberg=0 \
+         -s3.port.https={port} -s3.cert.file=peer.crt -s3.key.file=peer.key"
+    );
+    let process = Process::start(
+        Command::new(weed)
+            .current_dir(folder)
+            .args(flags.split(' ')),
+        &folder.join("log"),
+    )?;
+    eventually("the bucket is made", WAIT_TIMEOUT, || {
+        let flags = "--noproxy * --fail --request POST http://127.0.0.1:8888/buckets/backups/";
+        run(Command::new("curl").args(flags.split(' ')), "")?.ok()
+    })?;
+    Ok(process)
+}
+
+fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
+    let mut command = Command::new(binary()?);
+    command.args(words.split(' ')).args(flags);
+    run(command.arg("--data-dir").arg(data_dir), "")
+}
+
+#[test]
+fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
+    let weed = cache().context("no home directory")?.join("s3/bin/weed");
+    if !weed.exists() {
+        skip::because(skip::missing_tool("SeaweedFS"));
+        return Ok(());
+    }
+    let (storage, port) = (tempfile::tempdir()?, free_port()?);
+    let s3 = format!(
+        "--etcd-s3 --etcd-s3-endpoint=127.0.0.1:{port} --etcd-s3-endpoint-ca={} --etcd-s3-bucket=backups --etcd-s3-folder=a/b \
+         --etcd-s3-access-key=access --etcd-s3-secret-key=secret",
+        Certificates::write(storage.path())?.path("ca.crt")
+    );
+    let s3: Vec<_> = s3.split(' ').collect();
+    let schedule = [
+        "--etcd-snapshot-schedule-cron=@every 2s",
+        "--etcd-snapshot-retention=0",
+        "--etcd-s3-retention=2",
+    ];
+    let mut cluster = Cluster::control_plane_and(&[&s3[..], &schedule].concat())?;
+    let (kubectl, data) = (cluster.kubectl()?, cluster.data_dir().to_owned());
+    kubectl.run("create secret generic kept --from-literal=k=v")?;
+    let status = || xebec(kubectl.kubeconfig(), &["status"]);
+    eventually("the failure is told", WAIT_TIMEOUT, || {
+        contains(
+            &status().err().context("it exits with 0")?.to_string(),
+            "cannot list s3://backups/a/b",
+        )
+    })?;
+
+    let seaweed = seaweed(&weed, storage.path(), port)?;
+    let names = || -> Result<Vec<String>> {
+        let listed = command("snapshot list", &s3, &data)?.ok()?;
+        let rows = listed.lines().filter(|row| row.contains("s3://"));
+        Ok(rows
+            .filter_map(|row| Some(row.split_whitespace().next()?.to_owned()))
+            .collect())
+    };
+    let first = eventually("one is uploaded", WAIT_TIMEOUT, || {
+        names()?.pop().context("none")
+    })?;
+    eventually("it gives way to newer ones", WAIT_TIMEOUT, || {
+        let names = names()?;
+        ensure!(names.len() == 2 && !names.contains(&first), "{names:?}");
+        status()
+    })?;
+
+    cluster.kill()?;
+    let token = std::fs::read_to_string(data.join("server/token"))?;
+    std::fs::remove_dir_all(data.join("server"))?;
+    contains(
+        &command("cluster restore absent", &s3, &data)?.stderr,
+        "has no snapshot",
+    )?;
+    contains(
+        &command("cluster restore latest", &s3, &data)?.stderr,
+        "--token",
+    )?;
+    command(
+        &format!("cluster restore latest --token {}", token.trim()),
+        &s3,
+        &data,
+    )?
+    .ok()?;
+    seaweed.kill()?;
+    // No flag moves these.
+    for socket in [
+        "filer-grpc-18888",
+        "master-grpc-19333",
+        "s3-grpc-18333",
+        "volume-grpc-18080",
+    ] {
+        let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{socket}.sock"));
+    }
+    cluster.spawn()?;
+    cluster.wait_ready()?;
+    contains(
+        &kubectl.run("get secret kept -o jsonpath={.data.k}")?,
+        "dg==",
+    )
+}
