@@ -129,7 +129,21 @@ impl Client {
 
     /// All objects of a namespace, or of the cluster: as they are now, where an informer shows them as they were.
     pub async fn list<K: Kind>(&self, namespace: Option<&str>) -> Result<Vec<K>, Status> {
-        let path = path::<K>(namespace, "", "");
+        self.items(path::<K>(namespace, "", "")).await
+    }
+
+    /// One object, for a user who may list but not get.
+    pub async fn list_one<K: Kind>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<K>, Status> {
+        let (path, name) = (path::<K>(namespace, "", ""), escape(name));
+        let path = format!("{path}?fieldSelector=metadata.name%3D{name}");
+        Ok(self.items(path).await?.pop())
+    }
+
+    async fn items<K: Kind>(&self, path: String) -> Result<Vec<K>, Status> {
         let body = self
             .raw(Verb::Get, path, "application/json", Bytes::new())
             .await?;
@@ -154,6 +168,15 @@ impl Client {
 
     pub async fn update_status<K: Kind>(&self, object: &K) -> Result<K, Status> {
         self.put(object, "status").await
+    }
+
+    /// Replaces the object or a subresource, and does not parse the response.
+    pub async fn replace<K: Kind>(&self, object: &K, subresource: &str) -> Result<Bytes, Status> {
+        let meta = object.metadata();
+        let name = meta.name.as_deref().unwrap_or_default();
+        let path = path::<K>(meta.namespace.as_deref(), name, subresource);
+        self.raw(Verb::Put, path, "application/json", encode::<K, K>(object)?)
+            .await
     }
 
     /// `subresource` is empty for the object itself.
@@ -265,13 +288,7 @@ impl Client {
     }
 
     async fn put<K: Kind>(&self, object: &K, subresource: &str) -> Result<K, Status> {
-        let meta = object.metadata();
-        let path = path::<K>(
-            meta.namespace.as_deref(),
-            meta.name.as_deref().unwrap_or_default(),
-            subresource,
-        );
-        self.send(Verb::Put, path, encode::<K, K>(object)?).await
+        decode::<K>(&self.replace(object, subresource).await?)
     }
 
     async fn send<K: Kind>(&self, verb: Verb, path: String, body: Bytes) -> Result<K, Status> {

@@ -16,6 +16,8 @@ mod events;
 #[doc(hidden)]
 pub mod fake;
 mod informer;
+mod label_index;
+mod lru;
 mod memoized;
 mod panics;
 mod queue;
@@ -29,7 +31,8 @@ pub use client::{
     is_invalid, is_not_found,
 };
 pub use events::{EventRecorder, EventType};
-pub use informer::{Change, Informer, Informers, ObjectKey};
+pub use informer::{Change, Informer, Informers, ObjectKey, PartialMetadata, Summaries, Summary};
+pub use label_index::{Label, LabelIndex, SelectorIndex, label_pairs, shrink};
 pub use memoized::Memoized;
 pub use panics::Panics;
 pub use queue::WorkQueue;

@@ -27,6 +27,8 @@ struct State<T> {
     working: HashMap<T, Option<Working>>,
     delayed: BinaryHeap<Reverse<(Instant, u64, Slot<T>)>>,
     failures: HashMap<T, u32>,
+    /// Keys whose batch period runs.
+    batched: HashSet<T>,
     sequence: u64,
     closed: bool,
 }
@@ -74,6 +76,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
             working: HashMap::new(),
             delayed: BinaryHeap::new(),
             failures: HashMap::new(),
+            batched: HashSet::new(),
             sequence: 0,
             closed: false,
         };
@@ -102,6 +105,15 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         state.delayed.push(Reverse(entry));
         drop(state);
         self.0.1.notify_one();
+    }
+
+    /// Adds the key after `period`, once for all such calls until then.
+    pub fn add_batched(&self, key: T, period: Duration) {
+        let mut state = self.0.0.lock();
+        if period.is_zero() || (!state.dirty.contains(&key) && state.batched.insert(key.clone())) {
+            drop(state);
+            self.add_after(key, period);
+        }
     }
 
     /// Adds the key again later, the later the more often it has failed.
@@ -205,6 +217,7 @@ impl<T: Clone + Eq + Hash> State<T> {
             .is_some_and(|Reverse((at, ..))| *at <= now)
         {
             let Reverse((_, _, Slot(key))) = self.delayed.pop().expect("just peeked");
+            self.batched.remove(&key);
             self.add(key);
         }
     }

@@ -1,0 +1,236 @@
+//! Decides which occurrences share an `Event` object, and when that is written. Pure.
+//!
+//! Equal occurrences raise one count. From the tenth different message of one reason about one object, all are counted in one
+//! combined event. Where upstream's spam filter drops occurrences, these are counted too, and written less often.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/record/events_cache.go`.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use foldhash::HashMap;
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use super::EventType;
+use crate::label_index::shrink;
+use crate::lru::Lru;
+
+/// Events that may wait to be written.
+const PENDING_LIMIT: usize = 20_000;
+/// Series that are remembered at least, and groups of similar ones.
+const REMEMBERED_LIMIT: usize = 8192;
+/// After so long without an occurrence, the next is a new event.
+const WINDOW: SignedDuration = SignedDuration::from_mins(10);
+/// Different messages that get events of their own.
+const MESSAGES_LIMIT: usize = 9;
+const COMBINED: &str = "(combined from similar events): ";
+/// How long a repeat waits for more.
+const REPEAT_DELAY: Duration = Duration::from_secs(1);
+/// The same, after a burst of writes of one event.
+const SLOW_REPEAT_DELAY: Duration = Duration::from_secs(30);
+const BURST: u32 = 25;
+
+/// The hash of what the occurrences of one event have in common.
+pub(super) type SeriesId = u64;
+
+pub(super) struct Occurrence {
+    pub regarding: ObjectReference,
+    pub event_type: EventType,
+    pub reason: String,
+    pub message: String,
+    pub at: Timestamp,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Series {
+    /// Unique, since it names the event.
+    pub first: Timestamp,
+    last: Timestamp,
+    pub count: i32,
+    /// Before the one that is pending.
+    pub writes: u32,
+}
+
+/// An event as it is to be written.
+pub(super) struct Write {
+    pub latest: Occurrence,
+    pub series: Series,
+    /// Occurrences that are lost if this write is.
+    pub unwritten: u64,
+}
+
+/// What became of an occurrence.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Observed {
+    WriteAfter(SeriesId, Duration),
+    /// It is part of a write that waits already.
+    Counted,
+    QueueFull,
+}
+
+pub(super) struct Correlator {
+    hasher: RandomState,
+    /// By object, type and reason: the last occurrence, and up to one series more than [`MESSAGES_LIMIT`].
+    similar: Lru<u64, (Timestamp, Vec<SeriesId>)>,
+    written: Lru<SeriesId, Series>,
+    pending: HashMap<SeriesId, Box<Write>>,
+    newest: Timestamp,
+}
+
+impl Correlator {
+    pub fn new() -> Self {
+        Self {
+            hasher: RandomState::new(),
+            similar: Lru::new(REMEMBERED_LIMIT),
+            written: Lru::new(REMEMBERED_LIMIT),
+            pending: HashMap::default(),
+            newest: Timestamp::UNIX_EPOCH,
+        }
+    }
+
+    pub fn observe(&mut self, mut latest: Occurrence) -> Observed {
+        let (id, is_combined) = self.series_of(&latest);
+        if is_combined {
+            latest.message.insert_str(0, COMBINED);
+        }
+        if let Some(write) = self.pending.get_mut(&id) {
+            write.latest = latest;
+            write.unwritten += 1;
+            write.series.count = write.series.count.saturating_add(1);
+            return Observed::Counted;
+        }
+        if self.pending.len() >= PENDING_LIMIT {
+            return Observed::QueueFull;
+        }
+        let known = self.written.remove(id);
+        let known = known.filter(|series| latest.at.duration_since(series.last) < WINDOW);
+        let mut series = known.unwrap_or_else(|| self.begin(latest.at));
+        series.count = series.count.saturating_add(1);
+        let write = Write {
+            latest,
+            series,
+            unwritten: 1,
+        };
+        self.pending.insert(id, Box::new(write));
+        let delay = match series.writes {
+            0 if !is_combined => Duration::ZERO,
+            0..BURST => REPEAT_DELAY,
+            _ => SLOW_REPEAT_DELAY,
+        };
+        Observed::WriteAfter(id, delay)
+    }
+
+    fn begin(&mut self, at: Timestamp) -> Series {
+        self.newest = at.max(self.newest + SignedDuration::from_nanos(1));
+        Series {
+            first: self.newest,
+            last: at,
+            count: 0,
+            writes: 0,
+        }
+    }
+
+    /// Also whether that is the combined one.
+    fn series_of(&mut self, occurrence: &Occurrence) -> (SeriesId, bool) {
+        let Occurrence {
+            regarding,
+            event_type,
+            reason,
+            message,
+            at,
+        } = occurrence;
+        let object = (
+            &regarding.kind,
+            &regarding.namespace,
+            &regarding.name,
+            &regarding.uid,
+        );
+        let group = self.hasher.hash_one((object, event_type, reason));
+        let own = self.hasher.hash_one((group, message));
+        let known = self.similar.remove(group);
+        let known = known.filter(|(last, _)| at.duration_since(*last) < WINDOW);
+        let mut messages = known.map(|(_, messages)| messages).unwrap_or_default();
+        if messages.len() <= MESSAGES_LIMIT && !messages.contains(&own) {
+            messages.push(own);
+        }
+        let is_combined = messages.len() > MESSAGES_LIMIT;
+        self.similar.insert(group, (*at, messages), 1);
+        (if is_combined { group } else { own }, is_combined)
+    }
+
+    /// Later occurrences need another write.
+    pub fn take(&mut self, id: SeriesId) -> Option<Box<Write>> {
+        let write = self.pending.remove(&id)?;
+        shrink(&mut self.pending);
+        let series = Series {
+            last: write.latest.at,
+            writes: write.series.writes.saturating_add(1),
+            ..write.series
+        };
+        self.written.insert(id, series, 1);
+        Some(write)
+    }
+
+    pub fn take_all(&mut self) -> Vec<Write> {
+        self.pending.drain().map(|(_, write)| *write).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn occurrence(object: usize, message: usize, minute: i64) -> Occurrence {
+        Occurrence {
+            regarding: ObjectReference {
+                name: Some(object.to_string()),
+                ..ObjectReference::default()
+            },
+            event_type: EventType::Normal,
+            reason: "Created".into(),
+            message: message.to_string(),
+            at: Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute),
+        }
+    }
+
+    #[test]
+    fn a_thousand_similar_occurrences_take_ten_writes_and_all_are_counted() {
+        let mut correlator = Correlator::new();
+        for message in 0..1000 {
+            correlator.observe(occurrence(0, message, 1));
+        }
+        let mut writes = correlator.take_all();
+        writes.sort_by_key(|write| write.series.first);
+        let counts = Vec::from_iter(writes.iter().map(|write| write.series.count));
+        assert_eq!(counts, [1, 1, 1, 1, 1, 1, 1, 1, 1, 991]);
+        assert_eq!(
+            writes[9].latest.message,
+            "(combined from similar events): 999"
+        );
+    }
+
+    #[test]
+    fn repeats_are_written_less_often_until_they_pause() {
+        let mut correlator = Correlator::new();
+        let mut repeat = |minute| {
+            let Observed::WriteAfter(id, delay) = correlator.observe(occurrence(0, 0, minute))
+            else {
+                panic!("no write");
+            };
+            (correlator.take(id).unwrap().series.count, delay.as_secs())
+        };
+        let all = Vec::from_iter((0..30).map(&mut repeat));
+        assert_eq!([all[0], all[1], all[29]], [(1, 0), (2, 1), (30, 30)]);
+        assert_eq!(repeat(50), (1, 0));
+    }
+
+    #[test]
+    fn a_full_queue_says_so_and_still_counts_repeats() {
+        let mut correlator = Correlator::new();
+        let mut observe = |object| correlator.observe(occurrence(object, 0, 0));
+        assert!((0..PENDING_LIMIT).all(|object| observe(object) != Observed::QueueFull));
+        assert_eq!(observe(PENDING_LIMIT), Observed::QueueFull);
+        assert_eq!(observe(0), Observed::Counted);
+    }
+}

@@ -1,0 +1,153 @@
+//! Keeps an informer current from its watch, and calls its event handlers.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/cache/reflector.go`.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_machinery::{Status, scan};
+use bytes::Bytes;
+use futures::StreamExt;
+use health::Check;
+use tokio_util::sync::CancellationToken;
+
+use super::store::{AnyArc, Entry};
+use super::{Callback, Change, Informer, ObjectKey, PARSED_ON_DEMAND};
+use crate::backend::{Backend, RawEvent};
+use crate::client::Kind;
+
+/// An unused object stays parsed for once to twice as long.
+const EXPIRY: Duration = Duration::from_secs(10);
+/// Events after which other tasks get a turn. Many, so that an informer does not fall behind those who cause its work.
+const TURN: usize = 4096;
+/// The same in the first list. Few, so that handlers are added early: each replays what has come.
+const FIRST_TURN: usize = 64;
+
+impl<K: Kind> Informer<K> {
+    /// Runs until it is aborted.
+    pub(super) async fn run(
+        self,
+        backend: Arc<dyn Backend>,
+        only: Option<&'static str>,
+        check: Check,
+    ) {
+        let _end = ClearCallbacksOnDrop(self.clone());
+        let watch = || self.clone().watch(backend.clone(), only);
+        let expire = async {
+            while PARSED_ON_DEMAND.contains(&K::KIND) {
+                tokio::time::sleep(EXPIRY).await;
+                self.expire();
+            }
+        };
+        tokio::join!(check.supervise(CancellationToken::new(), watch), expire);
+    }
+
+    async fn watch(
+        self,
+        backend: Arc<dyn Backend>,
+        only: Option<&'static str>,
+    ) -> Result<(), Status> {
+        let mut stream = backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?;
+        // Keys that a restarted stream has not confirmed yet.
+        let mut unconfirmed = self.store().keys();
+        let (mut turn, mut handled) = (FIRST_TURN, 0);
+        while let Some(event) = stream.next().await {
+            match event {
+                RawEvent::Applied { json } | RawEvent::Deleted { json }
+                    if only.is_some() && scan::metadata_text(&json, "name").as_deref() != only => {}
+                RawEvent::Applied { json } => {
+                    if let Some(key) = self.apply(json) {
+                        unconfirmed.remove(&key);
+                    }
+                }
+                RawEvent::Deleted { json } => self.remove(&ObjectKey::of_json(&json)),
+                RawEvent::Restarted => unconfirmed = self.store().keys(),
+                RawEvent::Synced => {
+                    std::mem::take(&mut unconfirmed)
+                        .iter()
+                        .for_each(|key| self.remove(key));
+                    self.0.synced.send_replace(true);
+                    turn = TURN;
+                }
+            }
+            handled += 1;
+            if handled % turn == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+        Err(Status::service_unavailable("the informer's watch ended"))
+    }
+
+    /// Returns the object's key, unless it cannot be parsed.
+    pub(super) fn apply(&self, json: Bytes) -> Option<ObjectKey> {
+        let failed = |error: &serde_json::Error| tracing::error!(kind = K::KIND, %error, "informer failed to decode an object");
+        let new = (self.0.parse)(&json).inspect_err(failed).ok()?;
+        let key = ObjectKey::of(new.as_ref());
+        let handlers = self.0.handlers.read();
+        let known = self.store().get(&key);
+        if known.as_ref().is_some_and(|known| known.json == json) {
+            return Some(key);
+        }
+        let old = known.as_deref().map(|known| self.take(known));
+        let kept = (!PARSED_ON_DEMAND.contains(&K::KIND)).then(|| new.clone() as AnyArc);
+        let mut store = self.0.store.write();
+        let entry = store.put(known.as_deref(), new.metadata(), json, kept);
+        for (name, values) in &handlers.indexes {
+            let before = old.as_deref().map(values).unwrap_or_default();
+            store.reindex(&entry, name, [before, values(&new)]);
+        }
+        drop(store);
+        if entry.parsed.is_none() {
+            self.cache(&entry, &new);
+        }
+        if let Some(summarize) = handlers.summarize {
+            entry.summary.get_or_init(|| summarize(&new, &entry));
+        }
+        self.notify(&handlers.callbacks, &key, &Change::Applied { old, new });
+        Some(key)
+    }
+
+    pub(super) fn remove(&self, key: &ObjectKey) {
+        let handlers = self.0.handlers.read();
+        let Some(entry) = self.store().get(key) else {
+            return;
+        };
+        let old = self.take(&entry);
+        let mut store = self.0.store.write();
+        for (name, values) in &handlers.indexes {
+            store.reindex(&entry, name, [values(&old), Vec::new()]);
+        }
+        store.remove(&entry);
+        drop(store);
+        self.notify(&handlers.callbacks, key, &Change::Deleted(old));
+        self.0.panics.forget(K::KIND, key);
+    }
+
+    /// A version that is about to be replaced.
+    fn take(&self, entry: &Entry) -> Arc<K> {
+        let object = self.object(entry);
+        self.0.parsed.lock().remove(entry.serial);
+        object
+    }
+
+    fn notify(&self, callbacks: &[Callback<K>], key: &ObjectKey, change: &Change<K>) {
+        let mut outcome = Ok(());
+        for callback in callbacks {
+            outcome = outcome.and(catch_unwind(AssertUnwindSafe(|| callback(change))));
+        }
+        self.0.panics.record(K::KIND, key, outcome);
+    }
+}
+
+/// Forgets the callbacks when the stream ends: they hold those whom they serve, and these hold informers, so that neither
+/// would ever be dropped.
+struct ClearCallbacksOnDrop<K>(Informer<K>);
+
+impl<K> Drop for ClearCallbacksOnDrop<K> {
+    fn drop(&mut self) {
+        // What they hold is dropped without the lock.
+        let callbacks = std::mem::take(&mut self.0.0.handlers.write().callbacks);
+        drop(callbacks);
+    }
+}

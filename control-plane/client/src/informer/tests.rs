@@ -1,0 +1,110 @@
+//! What informers keep, and how much they parse.
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use serde_json::json;
+
+use super::*;
+
+#[tokio::test]
+async fn callbacks_are_dropped_with_the_streams() {
+    let informers = Informers::new(Arc::new(crate::fake::Calls::default()));
+    let listener = Arc::new(informers.get::<Node>());
+    let known = Arc::downgrade(&listener);
+    listener.clone().on_change(move |_| drop(listener.list()));
+    tokio::task::yield_now().await;
+    assert!(known.upgrade().is_some());
+    informers.stop();
+    tokio::task::yield_now().await;
+    assert!(known.upgrade().is_none());
+}
+
+struct Name(String);
+
+impl Summary for Name {
+    type Of = Pod;
+
+    fn new(pod: &Pod, _: Arc<PartialMetadata>) -> Self {
+        Self(ObjectKey::of(pod).name)
+    }
+}
+
+fn informer() -> Informer<Pod> {
+    Informer::new(Arc::new(Panics::new(
+        health::Health::default().check("test", ""),
+    )))
+}
+
+/// A tenth of what the cache holds.
+fn pod(name: usize, app: usize) -> bytes::Bytes {
+    let owner = json!({"apiVersion": "v1", "kind": "K", "name": "o", "uid": app.to_string()});
+    let metadata = json!({"namespace": "ns", "name": name.to_string(), "labels": {"app": app.to_string()}, "ownerReferences": [owner]});
+    let padding = " ".repeat(PARSED_BYTES_LIMIT / 10);
+    format!("{}{padding}", json!({"metadata": metadata})).into()
+}
+
+#[test]
+fn few_pods_stay_parsed_and_summaries_need_none() {
+    let pods = informer();
+    let names = Summaries::<Name>::new(pods.clone());
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let handler = seen.clone();
+    pods.on_change(move |change| handler.lock().push(Arc::downgrade(change.object())));
+    let parsed = || {
+        seen.lock()
+            .iter()
+            .filter(|pod| pod.strong_count() > 0)
+            .count()
+    };
+    for name in 0..50 {
+        pods.apply(pod(name, name / 2));
+    }
+    assert!((1..=20).contains(&parsed()));
+    pods.expire();
+    pods.expire();
+    assert_eq!(parsed(), 0);
+    let selected = names.select("ns", &[("app", "3")], |_| true);
+    assert_eq!(
+        Vec::from_iter(selected.iter().map(|name| &name.0)),
+        ["6", "7"]
+    );
+    assert!((0..=50).all(|serial| pods.0.parsed.lock().get(serial).is_none()));
+    let (first, second) = (pods.list(), pods.list());
+    assert!(
+        first.iter().zip(&second).all(|(a, b)| Arc::ptr_eq(a, b)),
+        "a large read is parsed once"
+    );
+}
+
+#[test]
+fn indexes_and_handlers_get_the_old_version_of_a_pod_that_was_not_parsed_any_more() {
+    let pods = informer();
+    let olds = Arc::new(Mutex::new(Vec::new()));
+    let handler = olds.clone();
+    pods.apply(pod(0, 1));
+    pods.on_change(move |change| {
+        if let Change::Applied { old: Some(old), .. } | Change::Deleted(old) = change {
+            handler
+                .lock()
+                .push(old.metadata.labels.as_ref().unwrap()["app"].clone());
+        }
+    });
+    let found = |app| {
+        let counts = [
+            pods.by_owner(app).len(),
+            pods.select("ns", &[("app", app)], |_| true).len(),
+        ];
+        pods.expire();
+        pods.expire();
+        counts
+    };
+    assert_eq!(found("1"), [1, 1]);
+    pods.apply(pod(0, 2));
+    // As after a restart of the watch.
+    pods.apply(pod(0, 2));
+    assert_eq!([found("1"), found("2")], [[0, 0], [1, 1]]);
+    pods.remove(&ObjectKey::new("ns", "0"));
+    assert!(!pods.has_namespace("ns"));
+    pods.apply(pod(1, 3));
+    assert_eq!([found("2"), found("3")], [[0, 0], [1, 1]]);
+    assert_eq!(*olds.lock(), ["1", "2"]);
+}
