@@ -129,7 +129,7 @@ impl Shared {
             if let Some(now) = now
                 && let Some(node) = node_of(&now)
             {
-                let info = Arc::new(PodInfo::new(now.clone()));
+                let info = Arc::new(PodInfo::assigned(&now, None));
                 state.cluster.add_pod(info, node);
             }
             ClusterEvents::POD_DELETED

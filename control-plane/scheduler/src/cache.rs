@@ -5,10 +5,11 @@
 //! Upstream: `pkg/scheduler/backend/cache`.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
-use api_client::ObjectKey;
+use api_client::{LabelIndex, ObjectKey, shrink};
+use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::affinity::{Scope, Term, WeightedTerm};
@@ -28,17 +29,43 @@ use crate::workloads::Workloads;
 /// A pod and the name of the node that it is counted on.
 type Placed = (Arc<PodInfo>, String);
 
+/// A pod and its node in the index of labels, where it is known by its address.
+#[derive(Clone, Debug)]
+struct Indexed(Arc<PodInfo>, NodeId);
+
+impl Ord for Indexed {
+    fn cmp(&self, other: &Self) -> Ordering {
+        Arc::as_ptr(&self.0).cmp(&Arc::as_ptr(&other.0))
+    }
+}
+
+impl PartialOrd for Indexed {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Indexed {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Indexed {}
+
 /// Nodes, each with its pods, and what plugins know besides.
 #[derive(Debug, Default)]
 pub struct Cluster {
     nodes: Vec<NodeInfo>,
     by_name: HashMap<String, usize>,
+    by_id: HashMap<NodeId, usize>,
     /// Nodes that do not exist (any more, or yet) but have pods.
     lost: HashMap<String, NodeInfo>,
     /// Indexes into `nodes` in the order in which they are looked at; empty when nodes have come, gone or moved since.
     order: Vec<usize>,
     /// Where each pod is counted, by namespace and name.
     placed: HashMap<String, HashMap<String, Placed>>,
+    by_label: LabelIndex<Indexed>,
     indexes: RefCell<Indexes>,
     free_ids: Vec<NodeId>,
     next_id: NodeId,
@@ -66,7 +93,7 @@ impl Cluster {
         if self.order.len() == self.nodes.len() {
             return;
         }
-        let mut zones = HashMap::<_, usize>::new();
+        let mut zones = HashMap::<_, usize>::default();
         let mut rounds: Vec<(usize, usize)> = Vec::with_capacity(self.nodes.len());
         for (at, node) in self.nodes.iter().enumerate() {
             let labels = node.labels();
@@ -90,6 +117,10 @@ impl Cluster {
 
     pub fn node(&self, name: &str) -> Option<&NodeInfo> {
         self.by_name.get(name).map(|at| &self.nodes[*at])
+    }
+
+    pub fn node_by_id(&self, id: NodeId) -> Option<&NodeInfo> {
+        self.by_id.get(&id).map(|at| &self.nodes[*at])
     }
 
     /// The pod of that name that is counted on a node.
@@ -145,19 +176,18 @@ impl Cluster {
             return counts;
         }
         let mut counts = Counts::default();
-        let mut count = |pods: &HashMap<String, Placed>| {
-            for (_, node) in pods.values().filter(|(pod, _)| group.contains(pod)) {
-                if let Some(id) = self.id_of(node) {
-                    counts.add(id, 1);
+        let (scope, selector) = &group.terms[0];
+        let required = Vec::from_iter(selector.required());
+        let count = |namespace: &String| {
+            for Indexed(pod, node) in self.by_label.candidates(namespace, &required) {
+                if group.contains(pod) {
+                    counts.add(*node, 1);
                 }
             }
         };
-        match &group.terms[0].0 {
-            Scope::All => self.placed.values().for_each(&mut count),
-            Scope::Named(names) => {
-                let there = names.iter().filter_map(|name| self.placed.get(name));
-                there.for_each(&mut count);
-            }
+        match scope {
+            Scope::All => self.placed.keys().for_each(count),
+            Scope::Named(names) => names.iter().for_each(count),
         }
         let counts = Arc::new(counts);
         indexes.remember_group(group.clone(), counts.clone());
@@ -198,6 +228,7 @@ impl Cluster {
                 let lost = self.lost.remove(&name);
                 let info = lost.unwrap_or_else(|| self.new_node(&name));
                 self.by_name.insert(name, self.nodes.len());
+                self.by_id.insert(info.id, self.nodes.len());
                 self.nodes.push(info);
                 self.nodes.len() - 1
             }
@@ -232,8 +263,10 @@ impl Cluster {
         self.order.clear();
         self.version += 1;
         let mut info = self.nodes.swap_remove(at);
+        self.by_id.remove(&info.id);
         if let Some(moved) = self.nodes.get(at) {
             self.by_name.insert(moved.name.clone(), at);
+            self.by_id.insert(moved.id, at);
         }
         self.indexes.borrow_mut().set_labels(info.id, None);
         self.images.change(info.id, info.node.as_deref(), None);
@@ -262,6 +295,9 @@ impl Cluster {
             None => self.lost.get_mut(node).expect("made above"),
         };
         self.indexes.borrow_mut().count(&pod, info.id, 1);
+        let indexed = Indexed(pod.clone(), info.id);
+        self.by_label
+            .insert(&pod.key.namespace, pod.labels(), &indexed);
         info.add_pod(pod);
         info.version = self.version;
     }
@@ -274,6 +310,7 @@ impl Cluster {
         let Some((pod, node)) = there.remove(&key.name) else {
             return false;
         };
+        shrink(there);
         if there.is_empty() {
             self.placed.remove(&key.namespace);
         }
@@ -287,6 +324,8 @@ impl Cluster {
         info.remove_pod(key);
         info.version = self.version;
         self.indexes.borrow_mut().count(&pod, info.id, -1);
+        let indexed = Indexed(pod.clone(), info.id);
+        self.by_label.remove(&key.namespace, pod.labels(), &indexed);
         if info.node.is_none() && info.pods.is_empty() {
             self.free_ids.push(info.id);
             self.lost.remove(&node);

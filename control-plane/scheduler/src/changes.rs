@@ -141,7 +141,11 @@ impl Shared {
         if same && same_labels {
             return self.pod_started(old, new);
         }
-        let info = Arc::new(PodInfo::new(new.clone()));
+        let known = self.pods.metadata(&ObjectKey::of(new.as_ref()));
+        let info = Arc::new(PodInfo::assigned(
+            new,
+            known.map(|known| known.labels.clone()),
+        ));
         let is_smaller = before.is_some_and(|before| before.exceeds(&info.requests));
         self.change(|state| {
             state.queue.remove(&info.key);

@@ -2,8 +2,7 @@
 //!
 //! Upstream: `pkg/scheduler/backend/cache`.
 
-use std::collections::HashMap;
-
+use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::topology::NodeId;

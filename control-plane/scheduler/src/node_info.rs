@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::ObjectKey;
+use api_client::{ObjectKey, shrink};
 use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
@@ -110,6 +110,7 @@ impl NodeInfo {
 
     pub fn remove_pod(&mut self, key: &ObjectKey) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(key)?;
+        shrink(&mut self.pods);
         self.record_change(-1, &pod);
         self.requested.subtract(&pod.requests);
         self.scored.subtract(&pod.non_zero_requests);

@@ -3,12 +3,15 @@
 //! Upstream: `pkg/scheduler/framework/types.go`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use api_client::ObjectKey;
 use corev1_helpers::Labels;
 use corev1_helpers::is_sidecar;
-use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration, Volume, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{
+    ObjectReference, Pod, PodSpec, Toleration, Volume, WeightedPodAffinityTerm,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::affinity::{Term, WeightedTerm};
@@ -40,7 +43,13 @@ pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 pub struct PodInfo {
     pub key: ObjectKey,
     pub uid: String,
+    /// Whole until it is bound; then only its claims and disks, which concern other pods.
     pub pod: Arc<Pod>,
+    pub generation: Option<i64>,
+    labels: Arc<Labels>,
+    is_terminating: bool,
+    /// Its condition `DisruptionTarget` says so.
+    was_preempted: bool,
     pub priority: i32,
     pub requests: Resources,
     pub non_zero_requests: Resources,
@@ -60,23 +69,36 @@ pub struct PodInfo {
     pub chosen_as_victim: AtomicBool,
 }
 
-/// No labels at all.
-static NO_LABELS: Labels = Labels::new();
-
 impl PodInfo {
     pub fn new(pod: Arc<Pod>) -> Self {
+        Self::with_labels(pod, None)
+    }
+
+    /// A pod that is bound. It shares the informer's `labels`, if these are its own.
+    pub fn assigned(pod: &Arc<Pod>, labels: Option<Arc<Labels>>) -> Self {
+        Self {
+            pod: volumes_only(pod),
+            controller: None,
+            spread: Vec::new(),
+            ..Self::with_labels(pod.clone(), labels)
+        }
+    }
+
+    fn with_labels(pod: Arc<Pod>, labels: Option<Arc<Labels>>) -> Self {
         let empty = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let key = ObjectKey::of(pod.as_ref());
         let terms = Terms::of(spec, &key.namespace);
-        let labels = pod.metadata.labels.as_ref().unwrap_or(&NO_LABELS);
+        let own = pod.metadata.labels.as_ref();
+        let labels = labels.filter(|shared| own == Some(shared));
+        let labels = labels.unwrap_or_else(|| Arc::new(own.cloned().unwrap_or_default()));
         let spread = spec.topology_spread_constraints.iter().flatten();
         Self {
             key,
             near: terms.near,
             anti_affinity: terms.anti_affinity,
             weighted_terms: terms.weighted_terms,
-            spread: spread.map(|c| Constraint::new(c, labels)).collect(),
+            spread: spread.map(|c| Constraint::new(c, &labels)).collect(),
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
             requests: pod_requests(&pod),
@@ -85,6 +107,10 @@ impl PodInfo {
             controller: controller_of(&pod),
             started: start_time(&pod).map(OnceLock::from).unwrap_or_default(),
             chosen_as_victim: AtomicBool::new(false),
+            generation: pod.metadata.generation,
+            is_terminating: pod.metadata.deletion_timestamp.is_some(),
+            was_preempted: was_preempted(&pod),
+            labels,
             pod,
         }
     }
@@ -95,19 +121,23 @@ impl PodInfo {
 
     /// Whether the pod is terminating because it was preempted.
     pub fn is_being_preempted(&self) -> bool {
-        let status = self.pod.status.as_ref();
-        let conditions = status.and_then(|s| s.conditions.as_deref());
-        let mut marked = conditions.unwrap_or_default().iter();
-        let marked = marked.any(|c| {
-            c.type_ == "DisruptionTarget"
-                && c.status == "True"
-                && c.reason.as_deref() == Some(BY_PREEMPTION)
-        });
-        self.chosen_as_victim.load(Ordering::Relaxed) || marked && self.is_terminating()
+        self.chosen_as_victim.load(Ordering::Relaxed) || self.was_preempted && self.is_terminating
+    }
+
+    /// As events name it.
+    pub fn reference(&self) -> ObjectReference {
+        ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Pod".into()),
+            namespace: Some(self.key.namespace.clone()),
+            name: Some(self.key.name.clone()),
+            uid: Some(self.uid.clone()),
+            ..ObjectReference::default()
+        }
     }
 
     pub fn labels(&self) -> &Labels {
-        self.pod.metadata.labels.as_ref().unwrap_or(&NO_LABELS)
+        &self.labels
     }
 
     pub fn tolerations(&self) -> &[Toleration] {
@@ -123,8 +153,49 @@ impl PodInfo {
 
     /// The pod is being deleted.
     pub fn is_terminating(&self) -> bool {
-        self.pod.metadata.deletion_timestamp.is_some()
+        self.is_terminating
     }
+}
+
+fn was_preempted(pod: &Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref());
+    conditions.unwrap_or_default().iter().any(|c| {
+        c.type_ == "DisruptionTarget"
+            && c.status == "True"
+            && c.reason.as_deref() == Some(BY_PREEMPTION)
+    })
+}
+
+/// Whether two pods of a node may conflict over the volume.
+pub fn is_disk(volume: &Volume) -> bool {
+    volume.gce_persistent_disk.is_some()
+        || volume.aws_elastic_block_store.is_some()
+        || volume.iscsi.is_some()
+        || volume.rbd.is_some()
+}
+
+fn volumes_only(pod: &Pod) -> Arc<Pod> {
+    static EMPTY: LazyLock<Arc<Pod>> = LazyLock::new(Arc::default);
+    let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
+    let volumes = volumes
+        .filter(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some() || is_disk(v));
+    let mut volumes: Vec<Volume> = volumes.cloned().collect();
+    if volumes.is_empty() {
+        return EMPTY.clone();
+    }
+    volumes.shrink_to_fit();
+    Arc::new(Pod {
+        metadata: ObjectMeta {
+            namespace: pod.metadata.namespace.clone(),
+            name: pod.metadata.name.clone(),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PodSpec {
+            volumes: Some(volumes),
+            ..PodSpec::default()
+        }),
+        status: None,
+    })
 }
 
 /// The pod's terms of affinity and anti-affinity.
@@ -215,4 +286,24 @@ fn controller_of(pod: &Pod) -> Option<String> {
         .filter(|o| o.controller == Some(true))
         .map(|o| o.uid.clone())
         .next()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::storage::claims_of;
+
+    #[test]
+    fn an_assigned_pod_keeps_what_concerns_others_and_not_the_parsed_pod() {
+        let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "ephemeral": {}},
+{"name": "c", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "d", "gcePersistentDisk": {"pdName": "d"}}]);
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p", "labels": {"a": "b"}}, "spec": {"volumes": volumes}});
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+        let info = PodInfo::assigned(&pod, Some(Arc::default()));
+        assert_eq!(Arc::strong_count(&pod), 1);
+        assert_eq!(claims_of(&info.pod), claims_of(&pod));
+        assert_eq!((info.volumes().len(), info.labels().len()), (3, 1));
+    }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::ObjectKey;
+use api_client::{ObjectKey, shrink};
 use tokio::time::Instant;
 
 use crate::cluster_events::ClusterEvents;
@@ -300,6 +300,7 @@ impl Queue {
 
     fn take(&mut self, key: &ObjectKey) -> Option<(Waiting, SubQueue)> {
         let (waiting, sub_queue) = self.waiting.remove(key)?;
+        shrink(&mut self.waiting);
         match &sub_queue {
             SubQueue::Ready(order) => {
                 self.ready.remove(&(*order, key.clone()));

@@ -1,11 +1,11 @@
 //! Many selections of pods, each with the number of pods that count for it on each node; found by the labels of a pod
 //! without asking each selector.
 
-use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
 use corev1_helpers::Labels;
+use foldhash::HashMap;
 
 use crate::selector::Selector;
 use crate::topology::{NodeId, Topology};
@@ -72,10 +72,10 @@ pub struct Selections<K> {
 impl<K> Default for Selections<K> {
     fn default() -> Self {
         Self {
-            numbers: HashMap::new(),
+            numbers: HashMap::default(),
             entries: Vec::new(),
             free: Vec::new(),
-            by_label: HashMap::new(),
+            by_label: HashMap::default(),
             others: Vec::new(),
             clock: 0,
         }

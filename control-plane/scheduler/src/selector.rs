@@ -76,9 +76,14 @@ impl Selector {
 
     /// A label that everything has that is selected.
     pub fn anchor(&self) -> Option<(&str, &str)> {
+        self.required().next()
+    }
+
+    /// All such labels.
+    pub fn required(&self) -> impl Iterator<Item = (&str, &str)> {
         let one = |r: &&Requirement| r.operator == Some(Operator::In) && r.values.len() == 1;
-        let found = self.0.as_ref()?.iter().find(one)?;
-        Some((&found.key, &found.values[0]))
+        let equalities = self.0.iter().flatten().filter(one);
+        equalities.map(|r| (r.key.as_str(), r.values[0].as_str()))
     }
 }
 

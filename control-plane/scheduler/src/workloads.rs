@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
-use api_client::{Change, Kind};
-use corev1_helpers::Labels;
+use api_client::{Change, Kind, ObjectKey, SelectorIndex, label_pairs};
+use corev1_helpers::{Labels, has_labels};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -19,18 +19,17 @@ use crate::selector::Selector;
 /// Selectors of Services by namespace and name, and of owners by uid.
 #[derive(Debug, Default)]
 pub struct Workloads {
-    services: HashMap<String, HashMap<String, Labels>>,
+    services: HashMap<ObjectKey, Labels>,
+    by_label: SelectorIndex,
     owners: HashMap<String, Selector>,
 }
 
 impl Workloads {
     /// What selects the pod's companions; none where nothing does.
     pub fn selector(&self, pod: &PodInfo) -> Option<Selector> {
-        let services = self.services.get(&pod.key.namespace);
-        let services = services.into_iter().flat_map(HashMap::values);
-        let labels = pod.labels();
-        let ours =
-            services.filter(|selector| selector.iter().all(|(k, v)| labels.get(k) == Some(v)));
+        let services = self.by_label.candidates(&pod.key.namespace, pod.labels());
+        let selectors = services.iter().filter_map(|key| self.services.get(&**key));
+        let ours = selectors.filter(|selector| has_labels(selector, pod.labels()));
         let merged: Labels = ours
             .flatten()
             .map(|(k, v)| (k.clone(), v.clone()))
@@ -45,14 +44,13 @@ impl Workloads {
     }
 
     pub fn set_service(&mut self, namespace: &str, name: &str, selector: Option<Labels>) {
-        let there = self.services.entry(namespace.to_owned()).or_default();
+        let key = ObjectKey::new(namespace, name);
+        let required = selector.as_ref().map(|s| Vec::from_iter(label_pairs(s)));
+        self.by_label.set(&key, required.as_deref());
         match selector {
-            Some(selector) => there.insert(name.to_owned(), selector),
-            None => there.remove(name),
+            Some(selector) => self.services.insert(key, selector),
+            None => self.services.remove(&key),
         };
-        if there.is_empty() {
-            self.services.remove(namespace);
-        }
     }
 
     pub fn set_owner(&mut self, uid: &str, selector: Option<Selector>) {

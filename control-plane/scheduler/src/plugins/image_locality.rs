@@ -2,11 +2,8 @@
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/imagelocality`.
 
-use std::collections::HashMap;
-
 use crate::framework::{Cycle, MAX_SCORE, NodeScore};
 use crate::node_info::NodeInfo;
-use crate::topology::NodeId;
 
 const MEBIBYTE: i64 = 1 << 20;
 /// Less than this counts for nothing.
@@ -32,20 +29,19 @@ pub fn score<'a>(
         .filter_map(|v| v.image.as_ref());
     let images = containers.filter_map(|c| c.image.as_ref());
     let images = images.chain(volumes.filter_map(|v| v.reference.as_ref()));
-    let mut there = HashMap::<NodeId, i64>::new();
-    for nodes in images.filter_map(|image| cluster.images.nodes_with(image)) {
-        // An image that few nodes have shall not draw all pods to them.
-        let spread = nodes.len() as f64 / cluster.nodes().len() as f64;
-        for (node, size) in nodes {
-            let sum = there.entry(*node).or_default();
-            *sum = sum.saturating_add((*size as f64 * spread) as i64);
-        }
-    }
+    let there: Vec<_> = images
+        .filter_map(|image| cluster.images.nodes_with(image))
+        .collect();
     if there.is_empty() || most <= MIN_THRESHOLD {
         return None;
     }
     Some(Box::new(move |node| {
-        let sum = there.get(&node.id).copied().unwrap_or(0);
+        let sizes = there.iter().filter_map(|nodes| {
+            // An image that few nodes have shall not draw all pods to them.
+            let spread = nodes.len() as f64 / cluster.nodes().len() as f64;
+            Some((*nodes.get(&node.id)? as f64 * spread) as i64)
+        });
+        let sum = sizes.fold(0, i64::saturating_add);
         MAX_SCORE * (sum.clamp(MIN_THRESHOLD, most) - MIN_THRESHOLD) / (most - MIN_THRESHOLD)
     }))
 }

@@ -90,45 +90,30 @@ impl<'a> ConstraintState<'a> {
 /// Pods per domain of a hard constraint; None where no node of the domain counts.
 type Domains = Vec<Option<i64>>;
 
-/// The nodes whose pods count for one of the constraints, by their numbers; None for all.
+/// Whether the pods of a node count for one of the constraints.
 fn included(
     known: &[ConstraintState<'_>],
     at: usize,
     cycle: Cycle<'_>,
     all_labels: bool,
-) -> Option<Vec<bool>> {
+) -> impl Fn(NodeId) -> bool {
     let has_constraints = known[at].has_constraints(cycle.pod);
-    if !has_constraints && (!all_labels || known.len() == 1) {
-        return None;
-    }
-    let mut included = Vec::new();
-    for node in cycle.cluster.nodes() {
-        let id = node.id as usize;
-        if included.len() <= id {
-            included.resize(id + 1, false);
-        }
-        let mut labels = known.iter().map(|k| k.topology.domain(node.id));
-        included[id] = (!all_labels || labels.all(|domain| domain.is_some()))
-            && (!has_constraints || known[at].includes(cycle.pod, node));
-    }
-    Some(included)
-}
-
-fn is_in(included: &Option<Vec<bool>>) -> impl Fn(NodeId) -> bool {
-    move |node| {
-        let there = |nodes: &Vec<bool>| nodes.get(node as usize).copied().unwrap_or(false);
-        included.as_ref().is_none_or(there)
+    move |id| {
+        let suits = |node| known[at].includes(cycle.pod, node);
+        (!all_labels || known.iter().all(|k| k.topology.domain(id).is_some()))
+            && (!has_constraints || cycle.cluster.node_by_id(id).is_some_and(suits))
     }
 }
 
 fn domains(known: &[ConstraintState<'_>], at: usize, cycle: Cycle<'_>) -> Domains {
     let included = included(known, at, cycle, true);
     let topology = &known[at].topology;
-    let pods = known[at].counts.by_domain(topology, is_in(&included));
+    let pods = known[at].counts.by_domain(topology, &included);
     let mut domains = vec![None; topology.len()];
-    let is_in = is_in(&included);
-    for (_, domain) in topology.nodes().filter(|(node, _)| is_in(*node)) {
-        domains[domain] = Some(pods[domain]);
+    for (node, domain) in topology.nodes() {
+        if domains[domain].is_none() && included(node) {
+            domains[domain] = Some(pods[domain]);
+        }
     }
     domains
 }
@@ -216,6 +201,7 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
         .iter()
         .filter(|node| is_ranked(&known, node))
         .collect();
+    // Pods by domain, which are not summed for host names, and their weight.
     let terms: Vec<(Vec<i64>, f64)> = (0..known.len())
         .map(|at| {
             let ConstraintState {
@@ -227,11 +213,15 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
             if constraint.topology_key == HOSTNAME {
                 return (Vec::new(), ((ranked.len() + 2) as f64).ln());
             }
-            let domains = ranked.iter().map(|node| topology.domain(node.id));
-            let domains: BTreeSet<_> = domains.collect();
+            // The last stands for nodes without the label.
+            let mut seen = vec![false; topology.len() + 1];
+            for node in &ranked {
+                seen[topology.domain(node.id).unwrap_or(topology.len())] = true;
+            }
+            let domains = seen.iter().filter(|seen| **seen).count();
             let included = included(&known, at, cycle, all_labels);
-            let pods = counts.by_domain(topology, is_in(&included));
-            (pods, ((domains.len() + 2) as f64).ln())
+            let pods = counts.by_domain(topology, &included);
+            (pods, ((domains + 2) as f64).ln())
         })
         .collect();
     Some(Box::new(move |node| {
@@ -243,12 +233,13 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
             .zip(&terms)
             .filter_map(|(known, (pods, weight))| {
                 let domain = known.topology.domain(node.id)?;
-                let pods = match known.constraint.topology_key == HOSTNAME {
+                let pods = match pods.is_empty() {
                     true => known.counts.on(node.id),
                     false => pods[domain],
                 };
                 Some(pods as f64 * weight + (known.constraint.max_skew - 1) as f64)
             });
-        scores.sum::<f64>().round() as i64
+        // Rounds, since it is not negative; `round` is a library call.
+        (scores.sum::<f64>() + 0.5) as i64
     }))
 }

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Volume};
 
 use crate::framework::{Cycle, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
+use crate::pod_info::is_disk;
 use crate::storage::{claims_of, not_found};
 
 const CLAIM_IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
@@ -58,13 +59,6 @@ fn change(claim: &ObjectKey, node: &NodeInfo) -> i64 {
     let changes = node.changes().iter();
     let concerned = changes.filter(|(_, pod)| claims_of(&pod.pod).contains(claim));
     concerned.map(|(change, _)| change).sum()
-}
-
-fn is_disk(volume: &Volume) -> bool {
-    volume.gce_persistent_disk.is_some()
-        || volume.aws_elastic_block_store.is_some()
-        || volume.iscsi.is_some()
-        || volume.rbd.is_some()
 }
 
 /// Whether both are the same disk, and one of them writes.

@@ -47,7 +47,7 @@ pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
     let node = best.node.name.clone();
     let behind = cycle.cluster.nominated.behind(&pod, &node);
     let victims = best.victims.into_iter();
-    let victims = victims.filter(|p| p.pod.metadata.deletion_timestamp.is_none());
+    let victims = victims.filter(|p| !p.is_terminating());
     let victims: Vec<Victim> = victims.map(Victim::new).collect();
     Box::new(move |handle| {
         async move {
@@ -79,7 +79,7 @@ async fn evict(
         "metadata": {"uid": pod.uid},
         "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "True", "reason": BY_PREEMPTION, "message": why,
-            "observedGeneration": pod.pod.metadata.generation,
+            "observedGeneration": pod.generation,
             "lastTransitionTime": Time(Timestamp::now()),
         }]},
     }));
@@ -100,7 +100,7 @@ async fn evict(
     victim.deleted = true;
     let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
     let recorder = &handle.recorder;
-    recorder.record(&pod.pod, EventType::Normal, "Preempted", message);
+    recorder.record_about(pod.reference(), EventType::Normal, "Preempted", message);
     Ok(())
 }
 
