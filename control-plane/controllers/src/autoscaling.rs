@@ -10,6 +10,7 @@ mod calculate;
 mod evaluate;
 mod history;
 mod metrics;
+mod selectors;
 mod sources;
 mod status;
 mod target;
@@ -91,7 +92,7 @@ struct Autoscaling {
     kinds: Kinds,
     past: Mutex<HashMap<ObjectKey, History>>,
     /// Which pods each autoscaler was last seen to scale.
-    selectors: Mutex<HashMap<ObjectKey, LabelSelector>>,
+    selectors: Mutex<selectors::Selectors>,
 }
 
 #[async_trait]
@@ -356,16 +357,14 @@ impl Autoscaling {
             );
             ("InvalidSelector", "InvalidSelector", why.clone(), why)
         })?;
-        let mut pods = self.pods.list_namespace(&key.namespace);
-        pods.retain(|pod| parsed.matches(pod.labels()));
+        let pods = self
+            .pods
+            .select(&key.namespace, &selectors::required(&parsed), |pod| {
+                parsed.matches(&*pod.labels)
+            });
         let mut selectors = self.selectors.lock();
-        selectors.insert(key.clone(), parsed);
-        let selects = |selector: &LabelSelector| pods.iter().any(|p| selector.matches(p.labels()));
-        let in_namespace = selectors
-            .iter()
-            .filter(|(k, _)| k.namespace == key.namespace);
-        let scaling = in_namespace.filter(|(_, selector)| selects(selector));
-        let mut scaling: Vec<String> = scaling.map(|(key, _)| key.to_string()).collect();
+        selectors.insert(key, parsed);
+        let mut scaling = selectors.selecting(&pods);
         if scaling.len() > 1 {
             scaling.sort();
             let scaling = scaling.join(" ");

@@ -3,10 +3,12 @@
 //! A controller gets nothing else, so all it can depend on is the state of the cluster.
 
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api_client::{Client, EventRecorder, Informer, Informers, Kind, ObjectKey, WorkQueue};
+use api_client::{
+    Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Summaries, WorkQueue,
+};
 use async_trait::async_trait;
 use health::Health;
 use k8s_openapi::jiff::Timestamp;
@@ -15,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::Outcome;
 use crate::options::Options;
+use crate::support::{Churn, PodSummary};
 
 /// The time, handed in so that tests can move it.
 pub(crate) type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
@@ -37,6 +40,8 @@ pub(crate) struct Context {
     pub(crate) recorder: EventRecorder,
     pub(crate) clock: Clock,
     pub(crate) options: Arc<Options>,
+    /// Shared by all controllers, and measured once one of them batches.
+    pub(crate) churn: Arc<OnceLock<Arc<Churn>>>,
     /// Of all controllers and their tasks.
     pub(crate) health: Health,
     pub(crate) tasks: TaskTracker,
@@ -50,6 +55,10 @@ impl Context {
 
     pub(crate) fn informer<K: Kind>(&self) -> Informer<K> {
         self.informers.get::<K>()
+    }
+
+    pub(crate) fn pod_summaries(&self) -> Summaries<PodSummary> {
+        Summaries::new(self.informer())
     }
 
     /// Runs what `start` makes beside the workers until shutdown, and again whenever it ends or panics.

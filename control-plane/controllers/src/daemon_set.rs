@@ -26,8 +26,8 @@ use crate::support::history::{
     truncate_history,
 };
 use crate::support::{
-    Backoff, Expectations, Meta, PodControl, Selector, claim_objects, index_orphans,
-    is_namespace_terminating, next_availability, owned_and_orphans, owner_reference,
+    Backoff, Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects,
+    index_orphans, is_namespace_terminating, next_availability, owned_and_orphans, owner_reference,
     pod_from_template, route_pods, slow_start,
 };
 use placement::{add_tolerations, pin_to_node, placement, target_node};
@@ -41,9 +41,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let expectations = Arc::new(Expectations::default());
     let revisions = context.informer::<ControllerRevision>();
     index_orphans(&revisions);
+    let batcher = Batcher::new(context, queue, LONG_BATCH);
+    route_pods::<DaemonSet>(context, &batcher, expectations.clone(), selector);
     enqueue_on_change(&sets, queue);
-    route_pods::<DaemonSet>(context, queue, expectations.clone(), selector);
-    let (all, keys) = (sets.clone(), queue.clone());
+    let (all, keys) = (sets.clone(), batcher);
     nodes.on_change(move |change| {
         for set in all.list() {
             let concerned = match change {
@@ -173,7 +174,7 @@ impl DaemonSetController {
         set: &DaemonSet,
         selector: &Selector,
     ) -> Outcome<BTreeMap<String, NodePods>> {
-        let candidates = owned_and_orphans(&self.pods, set);
+        let candidates = owned_and_orphans(&self.pods, set, selector);
         let pods = claim_objects(&self.context.client, set, selector, candidates, None).await?;
         let mut by_node: BTreeMap<String, NodePods> = BTreeMap::new();
         for node in self.nodes.list() {
@@ -242,7 +243,7 @@ impl DaemonSetController {
             self.expectations.creation_observed(key);
         }
         let results = join_all(delete.iter().map(|pod| async {
-            let result = self.pod_control.delete(set, pod).await;
+            let result = self.pod_control.delete(set, pod.name(), pod.uid()).await;
             if result.is_err() {
                 self.expectations.deletion_observed(key, pod.uid());
             }
@@ -281,7 +282,7 @@ impl DaemonSetController {
                 self.expectations.creation_observed(key);
                 Ok(())
             }
-            result => result.map(drop),
+            result => result,
         }
     }
 

@@ -14,15 +14,16 @@ use std::sync::Arc;
 use api_client::{Change, EventType, Informer, Kind, ObjectKey, is_already_exists, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::Resource;
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::SignedDuration;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::{
-    Expectations, Meta, Selector, claim_objects, controller_of, is_controlled_by,
-    is_namespace_terminating, is_terminal, owned_and_orphans, resolve, route_dependents,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_objects, controller_of,
+    is_controlled_by, is_namespace_terminating, is_terminal, owned_and_orphans, resolve,
+    route_dependents,
 };
 use plan::{Scale, Strategy};
 use status::{Progress, Reporter};
@@ -31,13 +32,14 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let deployments = context.informer::<Deployment>();
     let replica_sets = context.informer::<ReplicaSet>();
     let pods = context.informer::<Pod>();
-    enqueue_on_change(&deployments, queue);
+    let batcher = Batcher::new(context, queue, SHORT_BATCH);
     route_dependents::<Deployment, ReplicaSet>(
         context,
-        queue,
+        &batcher,
         Arc::new(Expectations::default()),
         selector,
     );
+    enqueue_on_change(&deployments, queue);
     // With the Recreate strategy the last old pod's end lets the rollout go on.
     let (sets, owners, keys) = (replica_sets.clone(), deployments.clone(), queue.clone());
     pods.on_change(move |change| {
@@ -56,6 +58,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     Arc::new(DeploymentController {
         context: context.clone(),
         queue: queue.clone(),
+        batcher,
         deployments,
         replica_sets,
         pods,
@@ -65,6 +68,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 fn selector(deployment: &Deployment) -> Outcome<Selector> {
     Selector::new(deployment.spec.as_ref().map(|s| &s.selector))
 }
+
+/// Steps of a rolling update that need no news of pods between them: up, down, and up into the room that this made.
+const STEPS_AT_ONCE: usize = 3;
 
 /// A new deployment waits this long for a set that a former one of its name left behind: to be shown as an orphan, or to go.
 const ADOPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
@@ -83,6 +89,7 @@ fn is_left_behind(set: &ReplicaSet, deployment: &Deployment) -> bool {
 struct DeploymentController {
     context: Context,
     queue: Queue,
+    batcher: Batcher,
     deployments: Informer<Deployment>,
     replica_sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
@@ -113,13 +120,14 @@ impl Rollout {
 impl Controller for DeploymentController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(deployment) = self.deployments.get(key) else {
+            self.batcher.forget(key);
             return Ok(());
         };
         let selector = selector(&deployment)?;
         if selector.is_empty() {
             return self.refuse_empty_selector(&deployment).await;
         }
-        let candidates = owned_and_orphans(&self.replica_sets, deployment.as_ref());
+        let candidates = owned_and_orphans(&self.replica_sets, deployment.as_ref(), &selector);
         let sets = claim_objects(
             &self.context.client,
             deployment.as_ref(),
@@ -184,14 +192,18 @@ impl DeploymentController {
 
     async fn roll(&self, rollout: &mut Rollout) -> Outcome {
         self.ensure_new(rollout).await?;
-        let Some(new) = &rollout.new else {
-            return Ok(());
-        };
-        let steps = plan::rolling(&rollout.deployment, new, &rollout.old)?;
-        if steps.is_empty() && status::is_complete(&rollout.deployment) {
-            return self.clean_up(rollout).await;
+        for taken in 0..STEPS_AT_ONCE {
+            let Some(new) = &rollout.new else { break };
+            let steps = plan::rolling(&rollout.deployment, new, &rollout.old)?;
+            if steps.is_empty() {
+                if taken == 0 && status::is_complete(&rollout.deployment) {
+                    self.clean_up(rollout).await?;
+                }
+                break;
+            }
+            self.scale(rollout, steps).await?;
         }
-        self.scale(rollout, steps).await
+        Ok(())
     }
 
     async fn recreate(&self, rollout: &mut Rollout) -> Outcome {
@@ -273,28 +285,29 @@ impl DeploymentController {
         };
         let found =
             Reporter::new(self.context.now()).found_new_set(&rollout.deployment, new.name());
-        self.set_revision(&mut rollout.deployment, new).await?;
-        if let Some(status) = found {
-            rollout.deployment.status = Some(status);
-            rollout.deployment = self
-                .context
-                .client
-                .update_status(&rollout.deployment)
-                .await?;
-        }
-        Ok(())
+        self.set_revision(&mut rollout.deployment, new, found).await
     }
 
-    async fn set_revision(&self, deployment: &mut Deployment, new: &ReplicaSet) -> Outcome {
-        let Some(revision) = new.annotation(revision::REVISION).map(str::to_owned) else {
+    /// Writes the new set's revision, and with it the `status`, if either is news.
+    async fn set_revision(
+        &self,
+        deployment: &mut Deployment,
+        new: &ReplicaSet,
+        status: Option<DeploymentStatus>,
+    ) -> Outcome {
+        let revision = new.annotation(revision::REVISION);
+        let revision =
+            revision.filter(|new| deployment.annotation(revision::REVISION) != Some(*new));
+        if revision.is_none() && status.is_none() {
             return Ok(());
-        };
-        if deployment.annotation(revision::REVISION) != Some(revision.as_str()) {
-            let annotations = deployment.metadata.annotations.get_or_insert_default();
-            annotations.insert(revision::REVISION.into(), revision);
-            // Policies and webhooks on `deployments` are for users' changes, and the generation counts those alone.
-            *deployment = self.context.client.update_status(deployment).await?;
         }
+        if let Some(revision) = revision {
+            let annotations = deployment.metadata.annotations.get_or_insert_default();
+            annotations.insert(revision::REVISION.into(), revision.into());
+        }
+        deployment.status = status.or(deployment.status.take());
+        // Policies and webhooks on `deployments` are for users' changes, and the generation counts those alone.
+        *deployment = self.context.client.update_status(deployment).await?;
         Ok(())
     }
 
@@ -346,15 +359,9 @@ impl DeploymentController {
                 message,
             );
         }
-        self.set_revision(&mut rollout.deployment, &created).await?;
-        if let Some(status) = reporter.created_new_set(&rollout.deployment, created.name()) {
-            rollout.deployment.status = Some(status);
-            rollout.deployment = self
-                .context
-                .client
-                .update_status(&rollout.deployment)
-                .await?;
-        }
+        let status = reporter.created_new_set(&rollout.deployment, created.name());
+        self.set_revision(&mut rollout.deployment, &created, status)
+            .await?;
         rollout.new = Some(created);
         Ok(())
     }
@@ -377,7 +384,7 @@ impl DeploymentController {
         if is_controlled_by(&existing, &rollout.deployment)
             && revision::is_of(&existing, &rollout.deployment)
         {
-            self.set_revision(&mut rollout.deployment, &existing)
+            self.set_revision(&mut rollout.deployment, &existing, None)
                 .await?;
             rollout.new = Some(existing);
             return Ok(());
@@ -418,14 +425,22 @@ impl DeploymentController {
         let deployment = &rollout.deployment;
         let status =
             Reporter::new(now).status(deployment, rollout.new.as_ref(), &rollout.all(), progress);
-        if deployment.status.as_ref() != Some(&status) {
+        let (key, is_news) = (
+            ObjectKey::of(deployment),
+            deployment.status.as_ref() != Some(&status),
+        );
+        let may_wait = is_news && !status::is_complete_as(deployment, &status);
+        if self.batcher.postpones(&key, may_wait) {
+            return Ok(());
+        }
+        if is_news {
             let changed = Deployment {
                 status: Some(status),
                 ..deployment.clone()
             };
-            self.context.client.update_status(&changed).await?;
+            self.context.client.replace(&changed, "status").await?;
         } else if let Some(wait) = status::until_deadline(deployment, &status, now) {
-            self.queue.add_after(ObjectKey::of(deployment), wait);
+            self.queue.add_after(key, wait);
         }
         Ok(())
     }

@@ -23,37 +23,35 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::{Error, Outcome};
 use crate::resources::discover;
-use crate::support::{Meta, Selector, controller_of, resolve};
+use crate::support::{Meta, Selector, Selectors, controller_of, resolve};
 use budget::Expected;
 pub(crate) use stale::start as start_stale;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let budgets = context.informer::<PodDisruptionBudget>();
+    let selectors = Selectors::new(context, selector);
     enqueue_on_change(&budgets, queue);
-    let (known, keys) = (budgets.clone(), queue.clone());
-    context.informer::<Pod>().on_change(move |change| {
-        let pod = change.object();
-        let former = match change {
-            Change::Applied { old, .. } => old.clone(),
-            Change::Deleted(_) => None,
-        };
-        for budget in known.list_namespace(pod.namespace()) {
-            let Ok(selector) = selector(&budget) else {
-                continue;
-            };
-            if selector.matches(pod.labels())
-                || former
-                    .as_ref()
-                    .is_some_and(|old| selector.matches(old.labels()))
-            {
+    let keys = queue.clone();
+    let enqueue: Enqueue = Arc::new(move |namespace, labels| {
+        for budget in selectors.candidates(namespace, labels) {
+            if selector(&budget).is_ok_and(|selector| selector.matches(labels)) {
                 keys.add(ObjectKey::of(budget.as_ref()));
             }
         }
     });
-    on_scale::<ReplicaSet>(context, queue, &budgets);
-    on_scale::<Deployment>(context, queue, &budgets);
-    on_scale::<StatefulSet>(context, queue, &budgets);
-    on_scale::<ReplicationController>(context, queue, &budgets);
+    on_scale::<ReplicaSet>(context, enqueue.clone());
+    on_scale::<Deployment>(context, enqueue.clone());
+    on_scale::<StatefulSet>(context, enqueue.clone());
+    on_scale::<ReplicationController>(context, enqueue.clone());
+    context.informer::<Pod>().on_change(move |change| {
+        let pod = change.object();
+        enqueue(pod.namespace(), pod.labels());
+        if let Change::Applied { old: Some(old), .. } = change
+            && old.labels() != pod.labels()
+        {
+            enqueue(old.namespace(), old.labels());
+        }
+    });
     Arc::new(DisruptionController {
         context: context.clone(),
         queue: queue.clone(),
@@ -62,20 +60,27 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// A changed generation may be a changed number of replicas: the budgets of the namespace are looked at again.
-fn on_scale<K: Kind>(context: &Context, queue: &Queue, budgets: &Informer<PodDisruptionBudget>) {
-    let (known, keys) = (budgets.clone(), queue.clone());
+/// Puts the budgets into the queue that select a pod with this namespace and these labels.
+type Enqueue = Arc<dyn Fn(&str, &BTreeMap<String, String>) + Send + Sync>;
+
+/// A changed generation may be a changed number of replicas: the budgets of the owner's pods are looked at again.
+fn on_scale<K: Kind>(context: &Context, enqueue: Enqueue) {
+    let budgets = context.informer::<PodDisruptionBudget>();
+    let (sets, pods) = (context.informer::<ReplicaSet>(), context.pod_summaries());
     context.informer::<K>().on_change(move |change| {
         if let Change::Applied {
             old: Some(old),
             new,
         } = change
             && Meta::generation(old.as_ref()) != Meta::generation(new.as_ref())
+            && budgets.has_namespace(Meta::namespace(new.as_ref()))
         {
-            let budgets = known.list_namespace(Meta::namespace(new.as_ref()));
-            budgets
-                .iter()
-                .for_each(|budget| keys.add(ObjectKey::of(budget.as_ref())));
+            let uid = Meta::uid(new.as_ref());
+            let sets = sets.by_owner(uid);
+            let owners = sets.iter().map(|set| set.uid()).chain([uid]);
+            for pod in owners.flat_map(|uid| pods.by_owner(uid)) {
+                enqueue(&pod.metadata.key.namespace, pod.labels());
+            }
         }
     });
 }
@@ -111,8 +116,11 @@ impl Controller for DisruptionController {
 impl DisruptionController {
     async fn update(&self, key: &ObjectKey, budget: &Arc<PodDisruptionBudget>) -> Outcome {
         let selector = selector(budget)?;
-        let mut pods = self.pods.list_namespace(&key.namespace);
-        pods.retain(|pod| selector.matches(pod.labels()));
+        let pods = selector.required().map_or_else(Vec::new, |required| {
+            self.pods.select(&key.namespace, &required, |pod| {
+                selector.matches(&pod.labels)
+            })
+        });
         if pods.is_empty() {
             self.context.recorder.record(
                 budget,

@@ -28,8 +28,8 @@ use serde_json::json;
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::{
-    Expectations, Meta, PodControl, Selector, claim_objects, controller_of, is_active, is_ready,
-    is_terminating, owned_and_orphans, route_pods,
+    Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects, controller_of,
+    is_active, is_ready, is_terminating, owned_and_orphans, route_pods,
 };
 use decision::{Verdict, is_finished, is_suspended};
 use pods::FailureRecord;
@@ -45,6 +45,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let jobs = context.informer::<Job>();
     let pods = context.informer::<Pod>();
     let expectations = Arc::new(Expectations::default());
+    let batcher = Batcher::new(context, queue, LONG_BATCH);
+    route_pods::<Job>(context, &batcher, expectations.clone(), selector);
     enqueue_on_change(&jobs, queue);
     jobs.on_change(|change| {
         if let Change::Applied {
@@ -55,7 +57,6 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             metrics::status_changed(old, new);
         }
     });
-    route_pods::<Job>(context, queue, expectations.clone(), selector);
     pods.add_index(TRACKED, |pod| {
         let tracked = pod.has_finalizer(TRACKING);
         tracked
@@ -64,11 +65,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             .collect()
     });
     // A tracked pod whose job is gone has no owner that could be found; its key is made from the reference.
-    let keys = queue.clone();
     pods.on_change(move |change| {
         let pod = change.object();
         if pod.has_finalizer(TRACKING) {
-            keys.add(ObjectKey::new(pod.namespace(), job_name(pod)));
+            batcher.add(ObjectKey::new(pod.namespace(), job_name(pod)));
         }
     });
     Arc::new(JobController {
@@ -244,9 +244,10 @@ impl JobController {
     }
 
     async fn observe(&self, key: &ObjectKey, job: &Job) -> Outcome<Sync> {
-        let candidates = owned_and_orphans(&self.pods, job);
+        let selector = selector(job)?;
+        let candidates = owned_and_orphans(&self.pods, job, &selector);
         let client = &self.context.client;
-        let pods = claim_objects(client, job, &selector(job)?, candidates, Some(TRACKING)).await?;
+        let pods = claim_objects(client, job, &selector, candidates, Some(TRACKING)).await?;
         let mut job = job.clone();
         let status = job.status.get_or_insert_default();
         status.uncounted_terminated_pods.get_or_insert_default();

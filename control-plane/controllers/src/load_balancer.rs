@@ -28,9 +28,14 @@ use status::{Desired, Owner};
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// How often a Service gets addresses again that somebody has removed.
 const MAX_REWRITES: u32 = 2;
+/// Index: the Services that are, or were, of type LoadBalancer.
+const CONCERNED: &str = "load balancers";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let services = context.informer::<Service>();
+    services.add_index(CONCERNED, |service| {
+        Vec::from_iter(is_concerned(service).then(String::new))
+    });
     let (nodes, slices) = (
         context.informer::<Node>(),
         context.informer::<EndpointSlice>(),
@@ -93,6 +98,9 @@ struct LoadBalancers {
 impl Controller for LoadBalancers {
     async fn reconcile(&self, _: &ObjectKey) -> Outcome {
         let services = self.current();
+        if services.is_empty() {
+            return Ok(());
+        }
         let mut outcome = Ok(());
         for (service, desired) in self.decide(&services) {
             // One Service whose write is rejected must not hold up the others.
@@ -109,8 +117,7 @@ impl Controller for LoadBalancers {
 impl LoadBalancers {
     /// Oldest first.
     fn current(&self) -> Vec<Arc<Service>> {
-        let mut all = self.services.list();
-        all.retain(|service| is_concerned(service));
+        let mut all = self.services.by_index(CONCERNED, "");
         let mut written = self.written.lock();
         let mut before = std::mem::take(&mut *written);
         for service in &mut all {
@@ -196,14 +203,11 @@ impl LoadBalancers {
     }
 
     fn slices_of(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
-        let mut slices = self.slices.list_namespace(namespace);
-        slices.retain(|slice| {
-            slice
-                .labels()
-                .get(inputs::SERVICE_NAME)
-                .is_some_and(|name| name == service)
-        });
-        slices
+        self.slices
+            .select(namespace, &[(inputs::SERVICE_NAME, service)], |slice| {
+                let name = slice.labels.get(inputs::SERVICE_NAME);
+                name.is_some_and(|name| name == service)
+            })
     }
 
     /// The finalizer comes after the condition and goes before it: the condition says that it is ours, and not a cloud's.

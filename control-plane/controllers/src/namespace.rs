@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Change, Client, Informer, ObjectKey, Verb, is_conflict, is_not_found};
+use api_client::{Change, Client, Informer, ObjectKey, Verb, escape, is_conflict, is_not_found};
 use api_machinery::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
@@ -27,15 +28,20 @@ const FINALIZER: &str = "kubernetes";
 /// Between two looks at content that is not gone yet.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
-/// Objects of one resource that are looked at in one pass.
-const LIST_LIMIT: usize = 10_000;
+/// Objects of one resource that are listed at once.
+const PAGE: usize = 500;
+/// Deletions of single objects that are under way at once.
+const DELETIONS_LIMIT: usize = 50;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let namespaces = context.informer::<Namespace>();
     enqueue_on_change(&namespaces, queue);
     let (known, keys) = (namespaces.clone(), queue.clone());
-    context.informer::<Pod>().on_change(move |change| {
-        if let Change::Deleted(pod) = change {
+    let pods = context.informer::<Pod>();
+    pods.clone().on_change(move |change| {
+        if let Change::Deleted(pod) = change
+            && !pods.has_namespace(pod.namespace())
+        {
             let key = ObjectKey::new("", pod.namespace());
             if known
                 .get(&key)
@@ -172,22 +178,22 @@ impl NamespaceController {
     ) {
         let client = &self.context.client;
         let result = async {
-            let before = list(client, namespace, resource).await?;
-            if before.is_empty() {
-                return Ok(before);
+            if !delete_all(client, namespace, resource).await? {
+                return Ok(());
             }
-            delete_all(client, namespace, resource, &before).await?;
-            list(client, namespace, resource).await
+            let mut pages = Pages::new(client, namespace, resource);
+            while let Some(left) = pages.next().await? {
+                for item in left {
+                    *findings.remaining.entry(resource.name()).or_default() += 1;
+                    for finalizer in item.finalizers {
+                        *findings.finalizers.entry(finalizer).or_default() += 1;
+                    }
+                }
+            }
+            Ok::<(), Status>(())
         };
         match result.await {
-            Ok(left) => {
-                if !left.is_empty() {
-                    findings.remaining.insert(resource.name(), left.len());
-                }
-                for finalizer in left.iter().flat_map(|item| &item.finalizers) {
-                    *findings.finalizers.entry(finalizer.clone()).or_default() += 1;
-                }
-            }
+            Ok(()) => {}
             Err(status) if is_not_found(&status) || status.code == 405 => {}
             Err(status) => findings.deletion_failures.push(status.to_string()),
         }
@@ -231,46 +237,90 @@ impl NamespaceController {
     }
 }
 
-async fn list(
-    client: &Client,
-    namespace: &str,
-    resource: &ApiResource,
-) -> Result<Vec<Metadata>, Status> {
-    let path = resource.path(Some(namespace), "");
-    resources::list(client, format!("{path}?limit={LIST_LIMIT}")).await
+/// A resource's objects in a namespace, a page at a time.
+struct Pages<'a> {
+    client: &'a Client,
+    collection: String,
+    /// None after the last page.
+    token: Option<String>,
 }
 
-/// In the background: the dependents are in the namespace too and go on their own.
+impl<'a> Pages<'a> {
+    fn new(client: &'a Client, namespace: &str, resource: &ApiResource) -> Self {
+        Self {
+            client,
+            collection: resource.path(Some(namespace), ""),
+            token: Some(String::new()),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<Metadata>>, Status> {
+        let Some(token) = self.token.take() else {
+            return Ok(None);
+        };
+        let page = |token: &str| {
+            let path = format!(
+                "{}?limit={PAGE}&continue={}",
+                self.collection,
+                escape(token)
+            );
+            resources::page(self.client, path)
+        };
+        let (items, token) = match page(&token).await {
+            // The first page's revision was compacted: the rest comes as it is now.
+            Err(Status {
+                continue_token: Some(token),
+                ..
+            }) => page(&token).await?,
+            result => result?,
+        };
+        self.token = Some(token).filter(|token| !token.is_empty());
+        Ok(Some(items))
+    }
+}
+
+/// Returns whether there was anything. A large collection goes object by object: the response to its deletion would hold it all.
 async fn delete_all(
     client: &Client,
     namespace: &str,
     resource: &ApiResource,
-    items: &[Metadata],
-) -> Result<(), Status> {
-    let body = || {
-        Bytes::from_static(
-            br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#,
-        )
-    };
-    if resource.can("deletecollection") {
-        let path = resource.path(Some(namespace), "");
-        return client
-            .raw(Verb::Delete, path, "application/json", body())
-            .await
-            .map(drop);
-    }
-    for item in items
-        .iter()
-        .filter(|item| item.deletion_timestamp.is_none())
-    {
-        let path = resource.path(Some(namespace), &item.name);
-        match client
-            .raw(Verb::Delete, path, "application/json", body())
-            .await
-        {
-            Err(status) if !is_not_found(&status) => return Err(status),
-            _ => {}
+) -> Result<bool, Status> {
+    let mut pages = Pages::new(client, namespace, resource);
+    let mut found = false;
+    while let Some(mut items) = pages.next().await? {
+        let is_whole = !found && pages.token.is_none();
+        found |= !items.is_empty();
+        if found && is_whole && resource.can("deletecollection") {
+            delete(client, pages.collection).await?;
+            break;
+        }
+        items.retain(|item| item.deletion_timestamp.is_none());
+        for items in items.chunks(DELETIONS_LIMIT) {
+            let deletions = items
+                .iter()
+                .map(|item| delete(client, resource.path(Some(namespace), &item.name)));
+            join_all(deletions)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
         }
     }
-    Ok(())
+    Ok(found)
+}
+
+/// In the background: the dependents are in the namespace too and go on their own.
+async fn delete(client: &Client, path: String) -> Result<(), Status> {
+    let body = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
+    match client
+        .raw(
+            Verb::Delete,
+            path,
+            "application/json",
+            Bytes::from_static(body),
+        )
+        .await
+    {
+        Err(status) if !is_not_found(&status) => Err(status),
+        _ => Ok(()),
+    }
 }

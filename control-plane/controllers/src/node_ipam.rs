@@ -93,9 +93,9 @@ impl Blocks {
         }
         let taken = |block: &str| self.taken.contains_key(block);
         let tries = self.taken.len();
-        let (index, block) = first_free(cluster, prefix, self.first[range], tries, taken)?;
-        self.first[range] = index;
-        Some(block)
+        let found = first_free(cluster, prefix, self.first[range], tries, taken);
+        self.first[range] = found.as_ref().map_or(u128::MAX, |(index, _)| *index);
+        found.map(|(_, block)| block)
     }
 }
 

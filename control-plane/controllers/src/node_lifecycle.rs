@@ -13,7 +13,7 @@ mod zone_states;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_conflict, is_not_found};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, User, is_conflict, is_not_found};
 use async_trait::async_trait;
 use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -26,7 +26,7 @@ use serde_json::json;
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_ready, node_name};
-use health::{Heartbeats, NodeHealth, lease_beat, ready_status, silence, status_beat};
+use health::{Heartbeats, NodeHealth, ready_status, silence, status_beat};
 use taints::{Eviction, with_taints};
 use zone_states::ZoneStates;
 
@@ -58,7 +58,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     leases.on_change(move |change| {
         let lease = change.object();
         if lease.namespace() == LEASE_NAMESPACE {
-            heard.hear(lease.name(), change, lease_beat, clock());
+            heard.hear_lease(change, clock());
         }
     });
     let (keys, heard, clock) = (queue.clone(), heartbeats.clone(), context.clock.clone());
@@ -124,6 +124,11 @@ impl Controller for NodeLifecycle {
         if now >= deadline
             && let Some(status) = silence(&node, now)
         {
+            if self.has_renewed(&key.name).await? {
+                self.queue.add(key.clone());
+                return Ok(());
+            }
+
             node.status = Some(status);
             node = match self.context.client.update_status(&node).await {
                 Err(status) if is_not_found(&status) => return Ok(()),
@@ -154,6 +159,20 @@ fn evictions(node: &Node) -> &'static component_metrics::Counter {
 }
 
 impl NodeLifecycle {
+    /// Asks the API for a renewal that a lagging informer has not shown yet. A newer status needs no such question: the write of
+    /// `Unknown` conflicts with it.
+    async fn has_renewed(&self, node: &str) -> Outcome<bool> {
+        // Upstream's role for this controller has no Leases: its informers list them as this user.
+        let client = self
+            .context
+            .client
+            .as_user(User::component("system:kube-controller-manager"));
+        let lease = client
+            .list_one::<Lease>(Some(LEASE_NAMESPACE), node)
+            .await?;
+        Ok(lease.is_some_and(|lease| self.heartbeats.confirm(&lease, self.context.now())))
+    }
+
     /// Until when the node may be silent, and whether it was ready at the last look.
     fn observe(&self, node: &Arc<Node>) -> (Timestamp, Option<bool>) {
         let mut known = self.known.lock();

@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::{Change, DeleteOptions, Informer, ObjectKey, Patch, is_not_found};
+use api_client::{Change, DeleteOptions, Informer, ObjectKey, Patch, Summaries, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -18,7 +18,9 @@ use serde_json::json;
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
-use crate::support::{Meta, is_ready_node, is_terminal, node_name, phase, taints};
+use crate::support::{
+    Batcher, LONG_BATCH, Meta, PodSummary, is_ready_node, is_terminal, node_name, taints,
+};
 use crate::taint_eviction::{disruption_target, eviction_time};
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -47,18 +49,21 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             Vec::new()
         }
     });
+    let batcher = Batcher::new(context, queue, LONG_BATCH);
     let (keys, placed) = (queue.clone(), nodes.clone());
     pods.on_change(move |change| {
         let Change::Applied { new, .. } = change else {
             return;
         };
         if is_terminal(new) {
-            keys.add(finished_key());
+            batcher.add(finished_key());
         }
         let node = node_name(new);
-        if new.is_deleting()
-            || (!node.is_empty() && placed.get(&ObjectKey::new("", node)).is_none())
-        {
+        let is_abandoned = match placed.get(&ObjectKey::new("", node)) {
+            Some(node) => new.is_deleting() && (is_out_of_service(&node) || is_fencing(&node)),
+            None => new.is_deleting() || !node.is_empty(),
+        };
+        if is_abandoned {
             keys.add(ObjectKey::of(new.as_ref()));
         }
     });
@@ -77,6 +82,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         queue: queue.clone(),
         pods,
         nodes,
+        summaries: context.pod_summaries(),
         missing: Mutex::default(),
     })
 }
@@ -119,6 +125,7 @@ struct PodGc {
     context: Context,
     queue: Queue,
     pods: Informer<Pod>,
+    summaries: Summaries<PodSummary>,
     nodes: Informer<Node>,
     /// Since when a node has been missed.
     missing: Mutex<HashMap<String, Timestamp>>,
@@ -196,9 +203,15 @@ impl PodGc {
     }
 
     async fn trim_finished(&self) -> Outcome {
-        let finished = self.pods.by_index(FINISHED, FINISHED);
-        for pod in surplus(finished, self.context.options.terminated_pod_gc_threshold) {
-            self.remove(&pod, None).await?;
+        let threshold = self.context.options.terminated_pod_gc_threshold;
+        if threshold == 0 || self.pods.count_by_index(FINISHED, FINISHED) <= threshold {
+            return Ok(());
+        }
+        for chosen in surplus(self.summaries.by_index(FINISHED, FINISHED), threshold) {
+            let pod = self.pods.get(&chosen.metadata.key);
+            if let Some(pod) = pod.filter(|pod| pod.uid() == chosen.uid()) {
+                self.remove(&pod, None).await?;
+            }
         }
         Ok(())
     }
@@ -241,18 +254,14 @@ impl PodGc {
 }
 
 /// Finished pods beyond the threshold (zero keeps all), evicted ones first, then the oldest.
-fn surplus(mut finished: Vec<Arc<Pod>>, threshold: usize) -> Vec<Arc<Pod>> {
+fn surplus(mut finished: Vec<Arc<PodSummary>>, threshold: usize) -> Vec<Arc<PodSummary>> {
     if threshold == 0 || finished.len() <= threshold {
         return Vec::new();
     }
-    let evicted = |pod: &Pod| {
-        phase(pod) == "Failed"
-            && pod.status.as_ref().and_then(|s| s.reason.as_deref()) == Some("Evicted")
-    };
     finished.sort_by(|a, b| {
-        let order = evicted(b).cmp(&evicted(a));
+        let order = b.is_evicted.cmp(&a.is_evicted);
         order
-            .then_with(|| a.created().cmp(&b.created()))
+            .then_with(|| a.created.cmp(&b.created))
             .then_with(|| a.name().cmp(b.name()))
     });
     finished.truncate(finished.len() - threshold);
@@ -288,7 +297,7 @@ mod tests {
         let pod = |name: &str, day: i32, reason: &str| {
             let value = json!({"metadata": {"name": name, "creationTimestamp": format!("2026-01-0{day}T00:00:00Z")},
                 "status": {"phase": "Failed", "reason": reason}});
-            Arc::new(serde_json::from_value::<Pod>(value).expect("a pod"))
+            PodSummary::of(&serde_json::from_value::<Pod>(value).expect("a pod"))
         };
         let all = vec![
             pod("old", 1, ""),

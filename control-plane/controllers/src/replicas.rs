@@ -11,21 +11,21 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Informer, ObjectKey, is_not_found};
+use api_client::{Informer, ObjectKey, Summaries, is_not_found};
 use async_trait::async_trait;
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::ReplicationController;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::{
-    Expectations, Meta, PodControl, claim_objects, controller_of, is_active, is_controlled_by,
-    is_namespace_terminating, is_terminating, next_availability, owned_and_orphans,
+    Batcher, Expectations, Meta, PodControl, PodSummary, SHORT_BATCH, Selector, claim_objects,
+    controller_of, is_active, is_namespace_terminating, next_availability, orphans,
     owner_reference, pod_from_template, route_pods, slow_start,
 };
 use kinds::Replicated;
-use plan::{Plan, calculate_status, plan};
+use plan::{Plan, calculate_status, is_transient, plan};
 
 pub(crate) fn start_replica_set(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     ReplicaController::<ReplicaSet>::start(context, queue)
@@ -42,7 +42,8 @@ struct ReplicaController<K: Replicated> {
     context: Context,
     queue: Queue,
     owners: Informer<K>,
-    pods: Informer<Pod>,
+    pods: Summaries<PodSummary>,
+    batcher: Batcher,
     expectations: Arc<Expectations>,
     pod_control: PodControl,
 }
@@ -51,14 +52,16 @@ impl<K: Replicated> ReplicaController<K> {
     fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         let owners = context.informer::<K>();
         let expectations = Arc::new(Expectations::default());
+        let batcher = Batcher::new(context, queue, SHORT_BATCH);
+        route_pods::<K>(context, &batcher, expectations.clone(), K::selector);
         enqueue_on_change(&owners, queue);
-        route_pods::<K>(context, queue, expectations.clone(), K::selector);
         Arc::new(Self {
             pod_control: PodControl::new(context),
             context: context.clone(),
             queue: queue.clone(),
             owners,
-            pods: context.informer(),
+            pods: context.pod_summaries(),
+            batcher,
             expectations,
         })
     }
@@ -78,27 +81,19 @@ impl<K: Replicated> ReplicaController<K> {
         let mut pod = pod_from_template(template, Meta::namespace(owner), owner_reference(owner));
         pod.metadata.generate_name = Some(format!("{}-", Meta::name(owner)));
         self.expectations.expect_creations(key, count);
-        let (created, failure) = slow_start(count, |_| async {
-            match self.pod_control.create(owner, &pod).await {
-                Err(status) if is_namespace_terminating(&status) => {
-                    self.expectations.creation_observed(key);
-                    Ok(())
-                }
-                result => result.map(drop),
-            }
-        })
-        .await;
+        let (created, failure) = slow_start(count, |_| self.pod_control.create(owner, &pod)).await;
         for _ in created..count {
             self.expectations.creation_observed(key);
         }
+        let failure = failure.filter(|status| !is_namespace_terminating(status));
         failure.map_or(Ok(()), |status| Err(status.into()))
     }
 
-    async fn delete(&self, key: &ObjectKey, owner: &K, pods: &[Arc<Pod>]) -> Outcome {
+    async fn delete(&self, key: &ObjectKey, owner: &K, pods: &[Arc<PodSummary>]) -> Outcome {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
         let results = join_all(pods.iter().map(|pod| async {
-            let result = self.pod_control.delete(owner, pod).await;
+            let result = self.pod_control.delete(owner, pod.name(), pod.uid()).await;
             if result.is_err() {
                 self.expectations.deletion_observed(key, pod.uid());
             }
@@ -112,8 +107,36 @@ impl<K: Replicated> ReplicaController<K> {
         failure.map_or(Ok(()), |status| Err(status.into()))
     }
 
+    /// The owner's active pods after adoption and release, and how many of its pods are terminating.
+    async fn claim_pods(
+        &self,
+        owner: &K,
+        selector: &Selector,
+    ) -> Outcome<(Vec<Arc<PodSummary>>, usize)> {
+        // Orphans first: a pod whose adoption arrives between the two reads must not be missed by both.
+        let mut doubtful = orphans(self.pods.informer(), Meta::namespace(owner), selector);
+        let (mut active, mut terminating) = (Vec::new(), 0);
+        for pod in self.pods.by_owner(Meta::uid(owner)) {
+            if pod.metadata.controller.as_deref() != Some(Meta::uid(owner)) || pod.is_terminal {
+                continue;
+            }
+            doubtful.retain(|orphan| orphan.uid() != pod.uid());
+            if pod.is_deleting {
+                terminating += 1;
+            } else if selector.matches(pod.labels()) {
+                active.push(pod);
+            } else {
+                doubtful.extend(self.pods.informer().get(&pod.metadata.key));
+            }
+        }
+        doubtful.retain(|pod| is_active(pod));
+        let claimed = claim_objects(&self.context.client, owner, selector, doubtful, None).await?;
+        active.extend(claimed.iter().map(|pod| PodSummary::of(pod)));
+        Ok((active, terminating))
+    }
+
     /// Pods of every owner under the same higher owner (all ReplicaSets of one Deployment).
-    fn related_pods(&self, owner: &K) -> Vec<Arc<Pod>> {
+    fn related_pods(&self, owner: &K) -> Vec<Arc<PodSummary>> {
         match controller_of(owner) {
             None => self.pods.by_owner(Meta::uid(owner)),
             Some(higher) => {
@@ -132,19 +155,14 @@ impl<K: Replicated> Controller for ReplicaController<K> {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(owner) = self.owners.get(key) else {
             self.expectations.forget(key);
+            self.batcher.forget(key);
             return Ok(());
         };
         let owner = owner.as_ref();
         // Asked before the pods are read: what is satisfied now is visible in what is read next.
         let may_manage = self.expectations.satisfied(key) && !Meta::is_deleting(owner);
         let selector = K::selector(owner)?;
-        let all = owned_and_orphans(&self.pods, owner);
-        let terminating = all
-            .iter()
-            .filter(|p| is_terminating(p) && is_controlled_by(p.as_ref(), owner))
-            .count();
-        let active: Vec<_> = all.into_iter().filter(|p| is_active(p)).collect();
-        let active = claim_objects(&self.context.client, owner, &selector, active, None).await?;
+        let (active, terminating) = self.claim_pods(owner, &selector).await?;
         let now = self.context.now();
         let mut failure: Option<Error> = None;
         if may_manage {
@@ -152,11 +170,11 @@ impl<K: Replicated> Controller for ReplicaController<K> {
             failure = self.carry_out(key, owner, plan).await.err();
         }
         let status = calculate_status(owner, &active, terminating, failure.as_ref(), now);
-        if status != owner.status() {
-            self.context
-                .client
-                .update_status(&owner.with_status(status.clone()))
-                .await?;
+        let current = owner.status();
+        let may_wait = is_transient(&current, &status, owner.replicas());
+        if !self.batcher.postpones(key, may_wait) && status != current {
+            let changed = owner.with_status(status.clone());
+            self.context.client.replace(&changed, "status").await?;
         }
         if let Some(failure) = failure {
             return Err(failure);
@@ -164,7 +182,8 @@ impl<K: Replicated> Controller for ReplicaController<K> {
         let min_ready_seconds = owner.min_ready_seconds();
         if status.ready_replicas != status.available_replicas {
             let fallback = Duration::from_secs(u64::try_from(min_ready_seconds).unwrap_or(0));
-            let wait = next_availability(&active, min_ready_seconds, now).unwrap_or(fallback);
+            let pods = active.iter().map(|pod| pod.readiness);
+            let wait = next_availability(pods, min_ready_seconds, now).unwrap_or(fallback);
             self.queue.add_after(key.clone(), wait);
         }
         Ok(())

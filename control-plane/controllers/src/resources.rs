@@ -38,12 +38,18 @@ impl Metadata {
 
 /// The objects on one page of a list.
 pub(crate) async fn list(client: &Client, path: String) -> Result<Vec<Metadata>, Status> {
+    Ok(page(client, path).await?.0)
+}
+
+/// The same, and the token of the next page, which is empty after the last.
+pub(crate) async fn page(client: &Client, path: String) -> Result<(Vec<Metadata>, String), Status> {
     let body = client
         .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
         .await?;
     let list = ListResponse::parse(&body);
     let list = list.map_err(|error| Status::internal_error(format!("{path}: {error}")))?;
-    list.items.into_iter().map(Metadata::of).collect()
+    let items = list.items.into_iter().map(Metadata::of);
+    Ok((items.collect::<Result<_, _>>()?, list.continue_token))
 }
 
 /// One resource in its preferred version.

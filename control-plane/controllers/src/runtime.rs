@@ -47,6 +47,7 @@ async fn run(
 ) {
     let options = Arc::new(options);
     let tasks = TaskTracker::new();
+    let churn = Arc::default();
     // The parts report here. What they reported ends with the term.
     let parts = Health::default();
     let panics = Arc::new(Panics::new(parts.check("reconcile", FIX)));
@@ -64,6 +65,7 @@ async fn run(
             informers: informers.clone(),
             clock: Arc::new(Timestamp::now),
             options: options.clone(),
+            churn: Arc::clone(&churn),
             health: parts.clone(),
             tasks: tasks.clone(),
             shutdown: shutdown.clone(),

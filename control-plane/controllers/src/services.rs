@@ -11,15 +11,17 @@ mod topology;
 mod trigger_time;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Change, Informer, ObjectKey};
-use k8s_openapi::api::core::v1::{Container, Pod, Service, ServicePort};
+use api_client::{Change, ObjectKey, Summaries, label_pairs};
+use k8s_openapi::api::core::v1::{Pod, PodIP, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::context::{Context, Queue, enqueue_on_change};
-use crate::support::{Meta, has_labels, is_ready, is_terminal, node_name};
+use crate::support::{
+    Batcher, LONG_BATCH, Meta, PodSummary, Selector, Selectors, has_labels, is_ready, is_terminal,
+    node_name,
+};
 
 pub(crate) use endpoints::start as start_endpoints;
 pub(crate) use mirroring::start as start_mirroring;
@@ -56,101 +58,77 @@ fn ports(service: &Service) -> &[ServicePort] {
 }
 
 /// Whether the pod can receive traffic at all, be it only until its connections have drained.
-fn belongs(pod: &Pod, include_terminating: bool) -> bool {
-    !is_terminal(pod) && !addresses(pod).is_empty() && (include_terminating || !pod.is_deleting())
-}
-
-fn addresses(pod: &Pod) -> Vec<IpAddr> {
-    let Some(status) = &pod.status else {
-        return Vec::new();
-    };
-    let all: Vec<IpAddr> = status
-        .pod_ips
-        .iter()
-        .flatten()
-        .filter_map(|ip| ip.ip.parse().ok())
-        .collect();
-    if !all.is_empty() {
-        return all;
-    }
-    status
-        .pod_ip
-        .iter()
-        .filter_map(|ip| ip.parse().ok())
-        .collect()
+fn belongs(pod: &PodSummary, include_terminating: bool) -> bool {
+    !pod.is_terminal && !pod.addresses.is_empty() && (include_terminating || !pod.is_deleting)
 }
 
 /// The host name that a pod has in DNS under this service.
-fn hostname(pod: &Pod, service: &Service) -> Option<String> {
-    let spec = pod.spec.as_ref()?;
-    let named =
-        spec.subdomain.as_deref() == Some(service.name()) && pod.namespace() == service.namespace();
-    spec.hostname
-        .clone()
-        .filter(|name| named && !name.is_empty())
+fn hostname(pod: &PodSummary, service: &Service) -> Option<String> {
+    let (name, subdomain) = pod.dns_name.as_deref()?;
+    (subdomain == service.name() && !name.is_empty()).then(|| name.clone())
 }
 
 /// The number of the pod's port that a service port leads to; none if the pod has no port of that name.
-fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
+fn target_port(pod: &PodSummary, port: &ServicePort) -> Option<i32> {
     let name = match &port.target_port {
         None => return Some(port.port),
         Some(IntOrString::Int(number)) => return Some(*number),
         Some(IntOrString::String(name)) => name,
     };
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
-    let spec = pod.spec.as_ref()?;
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    spec.containers
-        .iter()
-        .chain(sidecars)
-        .find_map(|container| named_port(container, name, protocol))
-}
-
-fn named_port(container: &Container, name: &str, protocol: &str) -> Option<i32> {
-    let mut ports = container.ports.iter().flatten();
-    let found = ports.find(|p| {
-        p.name.as_deref() == Some(name) && p.protocol.as_deref().unwrap_or("TCP") == protocol
-    });
-    found.map(|port| port.container_port)
+    let mut ports = pod.named_ports.iter();
+    Some(
+        ports
+            .find(|p| *p.name == **name && *p.protocol == *protocol)?
+            .number,
+    )
 }
 
 /// The service's pods, in order of their names.
 fn selected_pods(
-    pods: &Informer<Pod>,
+    pods: &Summaries<PodSummary>,
     service: &Service,
     selector: &BTreeMap<String, String>,
-) -> Vec<Arc<Pod>> {
-    let all = pods.list_namespace(service.namespace()).into_iter();
-    all.filter(|pod| has_labels(selector, pod.labels()))
-        .collect()
+) -> Vec<Arc<PodSummary>> {
+    let required = Vec::from_iter(label_pairs(selector));
+    pods.select(service.namespace(), &required, |pod| {
+        has_labels(selector, &pod.labels)
+    })
 }
 
 /// Every change of a service, and every change of a pod that matters to one, puts the service into the queue.
-fn route(context: &Context, queue: &Queue) {
-    let services = context.informer::<Service>();
-    enqueue_on_change(&services, queue);
-    let queue = queue.clone();
+fn route(context: &Context, queue: &Queue) -> Batcher {
+    let services = Selectors::<Service>::new(context, |service| match selector(service) {
+        Some(labels) => Ok(Selector::of_labels(labels)),
+        None => Selector::new(None),
+    });
+    enqueue_on_change(&context.informer::<Service>(), queue);
+    let batcher = Batcher::new(context, queue, LONG_BATCH);
+    let keys = batcher.clone();
     context.informer::<Pod>().on_change(move |change| {
-        let pod = change.object();
         let former = match change {
-            Change::Applied { old: Some(old), .. } if is_alike(old, pod) => return,
-            Change::Applied { old, .. } => old.clone(),
+            Change::Applied {
+                old: Some(old),
+                new,
+            } if is_alike(old, new) => return,
+            Change::Applied { old, .. } => old.as_ref(),
             Change::Deleted(_) => None,
         };
-        for service in services.list_namespace(pod.namespace()) {
-            let Some(selector) = selector(&service) else {
-                continue;
-            };
-            let selected = |pod: &Arc<Pod>| has_labels(selector, pod.labels());
-            if selected(pod) || former.as_ref().is_some_and(selected) {
-                queue.add(ObjectKey::of(service.as_ref()));
+        let versions = former.into_iter().chain([change.object()]);
+        for pod in versions.filter(|pod| addresses(pod) != (None, None)) {
+            for service in services.candidates(pod.namespace(), pod.labels()) {
+                if selector(&service).is_some_and(|selector| has_labels(selector, pod.labels())) {
+                    keys.add(ObjectKey::of(service.as_ref()));
+                }
             }
         }
     });
+    batcher
+}
+
+fn addresses(pod: &Pod) -> (Option<&String>, Option<&Vec<PodIP>>) {
+    let status = pod.status.as_ref();
+    status.map_or((None, None), |s| (s.pod_ip.as_ref(), s.pod_ips.as_ref()))
 }
 
 /// Whether two forms of a pod are the same to every service.
@@ -184,7 +162,10 @@ mod tests {
             let port = serde_json::from_value(
                 json!({"port": 80, "targetPort": target, "protocol": protocol}),
             );
-            assert_eq!(target_port(&pod, &port.expect("a port")), expect);
+            assert_eq!(
+                target_port(&PodSummary::of(&pod), &port.expect("a port")),
+                expect
+            );
         };
         check(json!("web"), "TCP", Some(8080));
         check(json!("dns"), "UDP", Some(53));

@@ -23,16 +23,22 @@ use crate::support::history::{
     truncate_history,
 };
 use crate::support::{
-    Expectations, Meta, Selector, claim_objects, controller_of, index_orphans,
-    is_namespace_terminating, next_availability, owned_and_orphans, route_pods,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_objects, controller_of,
+    index_orphans, is_namespace_terminating, next_availability, owned_and_orphans, route_pods,
 };
 use identity::ordinal;
 use plan::{Action, Revisions};
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let sets = context.informer::<StatefulSet>();
+    let batcher = Batcher::new(context, queue, SHORT_BATCH);
+    route_pods::<StatefulSet>(
+        context,
+        &batcher,
+        Arc::new(Expectations::default()),
+        selector,
+    );
     enqueue_on_change(&sets, queue);
-    route_pods::<StatefulSet>(context, queue, Arc::new(Expectations::default()), selector);
     let revisions = context.informer::<ControllerRevision>();
     index_orphans(&revisions);
     let claims: Informer<PersistentVolumeClaim> = context.informer();
@@ -77,10 +83,10 @@ impl Controller for StatefulSetController {
             return Ok(());
         };
         let set = set.as_ref();
-        let mut candidates = owned_and_orphans(&self.pods, set);
+        let (client, selector) = (&self.context.client, selector(set)?);
+        let mut candidates = owned_and_orphans(&self.pods, set, &selector);
         candidates
             .retain(|pod| controller_of(pod.as_ref()).is_some() || ordinal(set, pod).is_some());
-        let (client, selector) = (&self.context.client, selector(set)?);
         let pods = claim_objects(client, set, &selector, candidates, None).await?;
         let history = revisions_of(client, &self.revisions, set, &selector).await?;
         let revisions = self.revisions(set, &history).await?;

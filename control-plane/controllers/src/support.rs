@@ -6,6 +6,7 @@
 
 mod adoption;
 mod backoff;
+mod batching;
 mod expectations;
 mod finalizers;
 mod hash;
@@ -14,12 +15,14 @@ mod labels;
 mod meta;
 mod node_match;
 mod pod_control;
+mod pod_summary;
 mod pods;
 mod routing;
 mod scaled;
 
 pub(crate) use adoption::claim_objects;
 pub(crate) use backoff::Backoff;
+pub(crate) use batching::{Batcher, Churn, LONG_BATCH, SHORT_BATCH};
 pub(crate) use corev1_helpers::has_labels;
 pub(crate) use expectations::Expectations;
 pub(crate) use finalizers::set_finalizer;
@@ -28,8 +31,11 @@ pub(crate) use labels::Selector;
 pub(crate) use meta::{Meta, controller_of, is_controlled_by, owner_reference};
 pub(crate) use node_match::{is_ready_node, taints, tolerates_all};
 pub(crate) use pod_control::{BURST_REPLICAS, PodControl, is_namespace_terminating, slow_start};
+pub(crate) use pod_summary::PodSummary;
 pub(crate) use pods::*;
-pub(crate) use routing::{index_orphans, owned_and_orphans, resolve, route_dependents, route_pods};
+pub(crate) use routing::{
+    Selectors, index_orphans, orphans, owned_and_orphans, resolve, route_dependents, route_pods,
+};
 pub(crate) use scaled::scaled_value;
 
 /// Counts are left out of a status when they are zero, as upstream's encoding does.

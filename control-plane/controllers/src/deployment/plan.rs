@@ -190,7 +190,9 @@ fn shrink_old(
             });
         }
     }
-    let available_now: i32 = old.iter().map(available).sum::<i32>() + available(new);
+    // The status of a set that was just scaled down still counts the pods that are going.
+    let staying = |set: &ReplicaSet| available(set).min(size(set));
+    let available_now: i32 = old.iter().map(staying).sum::<i32>() + staying(new);
     let mut healthy_left = available_now - least_available;
     for (set, size) in &mut sizes {
         let taken = healthy_left.min(*size).max(0);
@@ -398,6 +400,8 @@ mod tests {
         check(&quarter, 12, set("o", 0, 0, 0), "new=10");
         // Unhealthy old replicas go first, and healthy ones only as far as availability allows.
         check(&quarter, 3, set("o", 10, 6, 0), "o=6 o=5");
+        // A status from before the last step allows no more than a current one.
+        check(&quarter, 3, set("o", 8, 10, 0), "o=5");
         let no_surge = deployment(1, "0", "25%");
         check(&no_surge, 0, set("o", 1, 1, 0), "o=0");
         let no_loss = deployment(1, "1", "0");

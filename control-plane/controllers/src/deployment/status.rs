@@ -32,7 +32,7 @@ pub(super) fn is_complete(deployment: &Deployment) -> bool {
         .is_some_and(|status| is_complete_as(deployment, status))
 }
 
-fn is_complete_as(deployment: &Deployment, status: &DeploymentStatus) -> bool {
+pub(super) fn is_complete_as(deployment: &Deployment, status: &DeploymentStatus) -> bool {
     let wanted = wanted(deployment);
     let counts = [
         status.updated_replicas,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 
+use api_client::shrink;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::{FOREGROUND, ORPHAN};
@@ -116,18 +117,19 @@ struct Referrers {
 /// All objects by uid.
 #[derive(Default)]
 pub(super) struct Graph {
-    nodes: HashMap<String, Node>,
+    /// Boxed, since up to half of a table is empty.
+    nodes: HashMap<String, Box<Node>>,
     referrers: HashMap<String, Referrers>,
 }
 
 impl Graph {
     pub(super) fn get(&self, uid: &str) -> Option<&Node> {
-        self.nodes.get(uid)
+        self.nodes.get(uid).map(AsRef::as_ref)
     }
 
     /// The object that a dependent in `namespace` means by its reference.
     pub(super) fn owner(&self, reference: &OwnerReference, namespace: &str) -> Option<&Node> {
-        let node = self.nodes.get(&reference.uid);
+        let node = self.get(&reference.uid);
         node.filter(|node| node.identity.is_meant(reference, namespace))
     }
 
@@ -152,7 +154,7 @@ impl Graph {
 
     fn referrers(&self, uid: &str) -> impl Iterator<Item = &Node> {
         let uids = self.referrers.get(uid).into_iter().flat_map(|r| &r.uids);
-        uids.filter_map(|uid| self.nodes.get(uid))
+        uids.filter_map(|uid| self.get(uid))
     }
 
     /// Whether a dependent must go before the owner may. One that waits for the owner itself, in a cycle, need not.
@@ -160,7 +162,7 @@ impl Graph {
         let mut waiting = HashSet::new();
         let mut next = vec![owner];
         while let Some(node) = next.pop() {
-            let owners = node.owners.iter().filter_map(|r| self.nodes.get(&r.uid));
+            let owners = node.owners.iter().filter_map(|r| self.get(&r.uid));
             for above in owners {
                 let waits = above.phase == Phase::DeletingDependents && node.blocks(above);
                 if waits && waiting.insert(&above.identity.uid) {
@@ -200,10 +202,10 @@ impl Graph {
             owners: metadata.owner_references,
         };
         let mut affected = BTreeSet::new();
-        if self.nodes.get(&uid) == Some(&node) {
+        if self.get(&uid) == Some(&node) {
             return affected;
         }
-        let old = self.nodes.insert(uid.clone(), node.clone());
+        let old = self.nodes.insert(uid.clone(), Box::new(node.clone()));
         for reference in &node.owners {
             let referrers = self.referrers.entry(reference.uid.clone()).or_default();
             referrers.uids.insert(uid.clone());
@@ -234,6 +236,8 @@ impl Graph {
             && let Some(node) = self.nodes.remove(&identity.uid)
         {
             self.unlink(&node, &[], &mut affected);
+            shrink(&mut self.nodes);
+            shrink(&mut self.referrers);
             let referrers = self.referrers(&identity.uid);
             affected.extend(referrers.map(|node| node.identity.uid.clone()));
         }

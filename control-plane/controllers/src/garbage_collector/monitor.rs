@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Client, ObjectKey, RawEvent};
+use api_client::{Client, ObjectKey, RawEvent, shrink};
 use api_machinery::scan;
 use futures::stream::{self, AbortHandle, BoxStream, SelectAll};
 use futures::{Stream, StreamExt};
@@ -315,6 +315,7 @@ impl Monitors {
     fn remove(&mut self, name: &str, key: &ObjectKey) -> Option<Identity> {
         let monitor = self.running.get_mut(name)?;
         let uid = monitor.uids.remove(key)?;
+        shrink(&mut monitor.uids);
         let identity = monitor.identity(key.clone(), uid);
         let affected = self.observed.graph.lock().remove(&identity);
         self.look_at(affected);

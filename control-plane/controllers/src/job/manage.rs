@@ -101,7 +101,11 @@ impl JobController {
             if pod.has_finalizer(TRACKING) {
                 self.remove_finalizer(pod).await?;
             }
-            match self.pod_control.delete(&sync.job, pod).await {
+            match self
+                .pod_control
+                .delete(&sync.job, pod.name(), pod.uid())
+                .await
+            {
                 Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
                 _ => Ok(()),
             }
@@ -127,7 +131,11 @@ impl JobController {
     /// Deletes what still runs of a job that has ended. Returns how many are on their way out.
     pub(super) async fn delete_active(&self, sync: &mut Sync) -> (i32, Option<Error>) {
         let results = join_all(sync.active.iter().map(|pod| async {
-            match self.pod_control.delete(&sync.job, pod).await {
+            match self
+                .pod_control
+                .delete(&sync.job, pod.name(), pod.uid())
+                .await
+            {
                 Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
                 _ => Ok(i32::from(is_ready(pod))),
             }

@@ -13,7 +13,7 @@ use super::decision::{completions, is_indexed};
 use super::indexes::completion_index;
 use super::policy::only_replace_failed;
 use crate::context::until;
-use crate::support::{Meta, phase, pods_to_delete};
+use crate::support::{Meta, PodSummary, phase, pods_to_delete};
 
 /// Pause after the first failure; it doubles with each further one.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
@@ -149,7 +149,7 @@ pub(super) fn to_remove(sync: &Sync, at_least: usize, now: Timestamp) -> Vec<Arc
             }
         }
         for pods in by_index.into_values() {
-            let surplus = pods_to_delete(&pods, &[], pods.len() - 1, now);
+            let surplus = least_useful(&pods, pods.len() - 1, now);
             left.extend(
                 pods.into_iter()
                     .filter(|p| surplus.iter().all(|s| s.uid() != p.uid())),
@@ -160,9 +160,22 @@ pub(super) fn to_remove(sync: &Sync, at_least: usize, now: Timestamp) -> Vec<Arc
         left.clone_from(&sync.active);
     }
     if let Some(missing) = at_least.checked_sub(chosen.len()) {
-        chosen.extend(pods_to_delete(&left, &[], missing.min(left.len()), now));
+        chosen.extend(least_useful(&left, missing.min(left.len()), now));
     }
     chosen
+}
+
+fn least_useful(pods: &[Arc<Pod>], count: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+    if count == 0 {
+        return Vec::new();
+    }
+    let summaries: Vec<_> = pods.iter().map(|pod| PodSummary::of(pod)).collect();
+    let by_name: BTreeMap<_, _> = pods.iter().map(|pod| (pod.name(), pod)).collect();
+    let chosen = pods_to_delete(&summaries, &[], count, now);
+    chosen
+        .iter()
+        .map(|pod| by_name[pod.name()].clone())
+        .collect()
 }
 
 #[cfg(test)]

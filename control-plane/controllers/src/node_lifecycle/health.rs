@@ -24,6 +24,8 @@ const RENEWAL_GRACE: SignedDuration = SignedDuration::from_secs(20);
 pub(super) struct Heartbeats {
     started: Timestamp,
     last: Mutex<HashMap<String, Timestamp>>,
+    /// What each Lease said when it was last seen.
+    leases: Mutex<HashMap<String, Timestamp>>,
 }
 
 impl Heartbeats {
@@ -31,6 +33,7 @@ impl Heartbeats {
         Self {
             started: now,
             last: Mutex::default(),
+            leases: Mutex::default(),
         }
     }
 
@@ -57,8 +60,32 @@ impl Heartbeats {
         *known = at.max(*known);
     }
 
+    pub(super) fn hear_lease(&self, change: &Change<Lease>, now: Timestamp) {
+        if let Change::Applied { new, .. } = change
+            && self.is_news(new)
+        {
+            self.hear(new.name(), change, lease_beat, now);
+        }
+    }
+
+    /// Records a Lease as the API has it now; returns whether it was renewed since it was last seen.
+    pub(super) fn confirm(&self, lease: &Lease, now: Timestamp) -> bool {
+        let is_news = self.is_news(lease);
+        if is_news {
+            self.last.lock().insert(lease.name().to_owned(), now);
+        }
+        is_news
+    }
+
+    fn is_news(&self, lease: &Lease) -> bool {
+        let mut leases = self.leases.lock();
+        lease_beat(lease)
+            .is_some_and(|said| leases.insert(lease.name().to_owned(), said) != Some(said))
+    }
+
     pub(super) fn forget(&self, node: &str) {
         self.last.lock().remove(node);
+        self.leases.lock().remove(node);
     }
 
     /// Until when the node may be silent. One that never said anything is counted from its creation.
@@ -77,7 +104,7 @@ pub(super) fn status_beat(node: &Node) -> Option<Timestamp> {
     Some(beat).filter(|beat| *beat != node.created())
 }
 
-pub(super) fn lease_beat(lease: &Lease) -> Option<Timestamp> {
+fn lease_beat(lease: &Lease) -> Option<Timestamp> {
     Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
 }
 

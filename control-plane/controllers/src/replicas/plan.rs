@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::kinds::Replicated;
 use crate::error::Error;
 use crate::support::{
-    BURST_REPLICAS, Meta, count, has_labels, is_available, is_ready, nonzero, pods_to_delete,
+    BURST_REPLICAS, Meta, PodSummary, count, has_labels, nonzero, pods_to_delete,
 };
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -20,13 +19,13 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 pub(super) enum Plan {
     Nothing,
     Create(usize),
-    Delete(Vec<Arc<Pod>>),
+    Delete(Vec<Arc<PodSummary>>),
 }
 
 pub(super) fn plan(
     replicas: i32,
-    active: &[Arc<Pod>],
-    related: impl FnOnce() -> Vec<Arc<Pod>>,
+    active: &[Arc<PodSummary>],
+    related: impl FnOnce() -> Vec<Arc<PodSummary>>,
     now: Timestamp,
 ) -> Plan {
     let wanted = usize::try_from(replicas).unwrap_or(0);
@@ -44,7 +43,7 @@ pub(super) fn plan(
 
 pub(super) fn calculate_status<K: Replicated>(
     owner: &K,
-    active: &[Arc<Pod>],
+    active: &[Arc<PodSummary>],
     terminating: usize,
     failure: Option<&Error>,
     now: Timestamp,
@@ -54,14 +53,16 @@ pub(super) fn calculate_status<K: Replicated>(
         .and_then(|t| t.metadata.as_ref()?.labels.clone())
         .unwrap_or_default();
     let number =
-        |holds: &dyn Fn(&Pod) -> bool| count(active.iter().filter(|pod| holds(pod)).count());
+        |holds: &dyn Fn(&PodSummary) -> bool| count(active.iter().filter(|pod| holds(pod)).count());
     let min_ready_seconds = owner.min_ready_seconds();
     let current = owner.status();
     ReplicaSetStatus {
         replicas: count(active.len()),
         fully_labeled_replicas: nonzero(number(&|pod| has_labels(&template_labels, pod.labels()))),
-        ready_replicas: nonzero(number(&is_ready)),
-        available_replicas: nonzero(number(&|pod| is_available(pod, min_ready_seconds, now))),
+        ready_replicas: nonzero(number(&|pod| pod.readiness.is_ready)),
+        available_replicas: nonzero(number(&|pod| {
+            pod.readiness.is_available(min_ready_seconds, now)
+        })),
         terminating_replicas: K::COUNTS_TERMINATING.then(|| count(terminating)),
         observed_generation: Some(Meta::generation(owner)),
         conditions: conditions(
@@ -71,6 +72,20 @@ pub(super) fn calculate_status<K: Replicated>(
             now,
         ),
     }
+}
+
+/// Whether the new status is only a step on the way to what is wanted. A loss of available pods is more: a rollout that did not
+/// know of it would take too many others down.
+pub(super) fn is_transient(
+    current: &ReplicaSetStatus,
+    new: &ReplicaSetStatus,
+    wanted: i32,
+) -> bool {
+    let available = |status: &ReplicaSetStatus| status.available_replicas.unwrap_or(0);
+    let is_final =
+        [new.replicas, available(new)] == [wanted; 2] && new.terminating_replicas.unwrap_or(0) == 0;
+    let is_loss = available(new) < available(current).min(wanted);
+    new != current && new.conditions == current.conditions && !is_final && !is_loss
 }
 
 /// A failure stays as it was first reported until it is over.
@@ -109,7 +124,7 @@ mod tests {
     use k8s_openapi::api::apps::v1::ReplicaSet;
     use serde_json::json;
 
-    fn pods(number: usize, ready: usize) -> Vec<Arc<Pod>> {
+    fn pods(number: usize, ready: usize) -> Vec<Arc<PodSummary>> {
         let pod = |i: usize| {
             json!({
                 "metadata": {"name": format!("p{i}"), "uid": format!("p{i}"), "labels": {"app": "a"}},
@@ -117,8 +132,20 @@ mod tests {
             })
         };
         (0..number)
-            .map(|i| Arc::new(serde_json::from_value(pod(i)).expect("a pod")))
+            .map(|i| PodSummary::of(&serde_json::from_value(pod(i)).expect("a pod")))
             .collect()
+    }
+
+    #[test]
+    fn only_steps_on_the_way_may_stay_unwritten() {
+        let status = |(replicas, available)| ReplicaSetStatus {
+            replicas,
+            available_replicas: nonzero(available),
+            ..ReplicaSetStatus::default()
+        };
+        let may_wait = |current, new| is_transient(&status(current), &status(new), 5);
+        assert!(may_wait((0, 0), (5, 3)) && may_wait((9, 9), (7, 7)));
+        assert!(!may_wait((5, 3), (5, 5)) && !may_wait((5, 5), (5, 4)));
     }
 
     #[test]

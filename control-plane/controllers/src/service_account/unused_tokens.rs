@@ -95,9 +95,8 @@ impl UnusedTokens {
 
     /// Whether a pod has the Secret's name anywhere: rather one token too many than one that is missed.
     fn is_mentioned(&self, secret: &Secret) -> bool {
-        let pods = self.pods.list_namespace(secret.namespace());
-        pods.iter()
-            .any(|pod| mentions(&json!(pod.spec), secret.name()))
+        let mut pods = self.pods.iter_namespace(secret.namespace());
+        pods.any(|pod| mentions(&json!(pod.spec), secret.name()))
     }
 
     async fn retire(&self, secret: &Secret, now: Timestamp) -> Outcome {

@@ -3,6 +3,8 @@
 //! What is in a slice stays there while it is wanted; what is new goes into slices that are written anyway, then into one
 //! with room, and only then into new slices.
 
+use std::collections::HashMap;
+
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
 /// Endpoints per slice.
@@ -34,7 +36,7 @@ struct Group {
 pub(super) fn allocate(
     template: &EndpointSlice,
     address_types: &[String],
-    desired: Vec<Desired>,
+    mut desired: Vec<Desired>,
     mut existing: Vec<EndpointSlice>,
 ) -> Actions {
     let mut actions = Actions::default();
@@ -47,16 +49,34 @@ pub(super) fn allocate(
             .into_iter()
             .partition(|slice| slice.address_type == *address_type);
         existing = rest;
-        let wanted: Vec<Desired> = desired
-            .iter()
-            .filter(|d| d.address_type == *address_type)
-            .cloned()
+        let wanted = desired
+            .extract_if(.., |d| d.address_type == *address_type)
             .collect();
         allocate_family(&template, wanted, own, &mut actions);
     }
     // Slices of a family that the service no longer has.
     actions.delete.extend(existing);
+    recycle(&mut actions);
     actions
+}
+
+/// Turns a creation and a deletion into one update, as upstream does. A slice keeps its address type and its owner.
+fn recycle(actions: &mut Actions) {
+    for mut new in std::mem::take(&mut actions.create) {
+        let suits = |old: &EndpointSlice| {
+            old.address_type == new.address_type
+                && old.metadata.owner_references == new.metadata.owner_references
+                && old.metadata.deletion_timestamp.is_none()
+        };
+        let Some(at) = actions.delete.iter().position(suits) else {
+            actions.create.push(new);
+            continue;
+        };
+        let wanted = std::mem::replace(&mut new.metadata, actions.delete.swap_remove(at).metadata);
+        new.metadata.labels = wanted.labels;
+        new.metadata.annotations = wanted.annotations;
+        actions.update.push(new);
+    }
 }
 
 fn allocate_family(
@@ -115,26 +135,36 @@ fn keep_placeholder(template: &EndpointSlice, slices: Vec<EndpointSlice>, action
 }
 
 fn allocate_group(template: &EndpointSlice, group: Group, actions: &mut Actions) {
-    let mut left = group.endpoints;
+    let mut positions = HashMap::<_, Vec<usize>>::new();
+    for (at, endpoint) in group.endpoints.iter().enumerate().rev() {
+        positions.entry(identity(endpoint)).or_default().push(at);
+    }
+    let present = group.slices.iter().map(|slice| {
+        let endpoints = slice.endpoints.iter().flatten();
+        endpoints
+            .filter_map(|e| positions.get_mut(&identity(e))?.pop())
+            .collect()
+    });
+    let present: Vec<Vec<usize>> = present.collect();
+    let mut left: Vec<_> = group.endpoints.into_iter().map(Some).collect();
     let mut untouched = Vec::new();
     let mut changed = Vec::new();
-    for slice in group.slices {
-        let mut kept = Vec::new();
-        for endpoint in slice.endpoints.iter().flatten() {
-            if let Some(at) = left.iter().position(|wanted| is_same(wanted, endpoint)) {
-                kept.push(left.swap_remove(at));
-            }
-        }
-        let new = EndpointSlice {
-            endpoints: Some(kept),
-            ..corrected(template, &slice).unwrap_or_else(|| slice.clone())
-        };
-        if new == slice {
-            untouched.push(slice)
-        } else {
-            changed.push(new)
+    for (slice, present) in group.slices.into_iter().zip(present) {
+        let endpoints = Some(
+            present
+                .into_iter()
+                .filter_map(|at| left[at].take())
+                .collect(),
+        );
+        match corrected(template, &slice) {
+            None if slice.endpoints == endpoints => untouched.push(slice),
+            other => changed.push(EndpointSlice {
+                endpoints,
+                ..other.unwrap_or(slice)
+            }),
         }
     }
+    let mut left: Vec<_> = left.into_iter().flatten().collect();
     left.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     // The fullest first, so that others may run empty.
     changed.sort_by_key(|slice| std::cmp::Reverse(length(slice)));
@@ -182,10 +212,12 @@ fn fill(slice: &mut EndpointSlice, left: &mut Vec<Endpoint>) {
         .extend(left.drain(..free));
 }
 
-/// The same pod at the same addresses, whatever its condition.
-fn is_same(a: &Endpoint, b: &Endpoint) -> bool {
-    let uid = |endpoint: &Endpoint| endpoint.target_ref.as_ref().and_then(|r| r.uid.clone());
-    uid(a) == uid(b) && a.addresses == b.addresses
+/// The pod and its addresses, whatever its condition.
+fn identity(endpoint: &Endpoint) -> (Option<&str>, &[String]) {
+    (
+        endpoint.target_ref.as_ref().and_then(|r| r.uid.as_deref()),
+        &endpoint.addresses,
+    )
 }
 
 /// The slice with the template's labels and owner; none if it has them.
@@ -282,12 +314,9 @@ mod tests {
         );
         assert_eq!(
             text(desired(0..3, 81), vec![slice("a", 0..3)]),
-            "create new 3, delete a 3"
+            "update a 3"
         );
-        assert_eq!(
-            text(vec![], vec![slice("a", 0..3)]),
-            "create new 0, delete a 3"
-        );
+        assert_eq!(text(vec![], vec![slice("a", 0..3)]), "update a 0");
         assert_eq!(
             text(desired(0..101, 80), vec![slice("a", 0..100)]),
             "create new 1"

@@ -6,21 +6,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Change, Client, EventRecorder, EventType, Informer, ObjectKey, is_not_found};
+use api_client::{
+    Change, Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found,
+};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{
-    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service,
+    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
-    HEADLESS, addresses, belongs, hostname, is_headless, ports, publishes_not_ready, route,
-    selected_pods, selector, target_port,
+    HEADLESS, belongs, hostname, is_headless, ports, publishes_not_ready, route, selected_pods,
+    selector, target_port,
 };
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
-use crate::support::{Meta, is_namespace_terminating, is_ready, node_name};
+use crate::support::{Meta, PodSummary, is_namespace_terminating};
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
@@ -41,7 +43,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         client: context.client.clone(),
         recorder: context.recorder.clone(),
         services: context.informer(),
-        pods: context.informer(),
+        pods: context.pod_summaries(),
         endpoints,
         trigger_times: TriggerTimes::default(),
     })
@@ -51,7 +53,7 @@ struct EndpointsController {
     client: Client,
     recorder: EventRecorder,
     services: Informer<Service>,
-    pods: Informer<Pod>,
+    pods: Summaries<PodSummary>,
     endpoints: Informer<Endpoints>,
     trigger_times: TriggerTimes,
 }
@@ -76,14 +78,16 @@ impl Controller for EndpointsController {
         annotate(&mut wanted.metadata, trigger_time);
         let (result, event) = match current {
             None => (
-                self.client.create(key.namespace(), &wanted).await,
+                self.client
+                    .post::<Endpoints>(key.namespace(), "", "", &wanted)
+                    .await,
                 (
                     "FailedToCreateEndpoint",
                     format!("Failed to create endpoint for service {key}"),
                 ),
             ),
             Some(_) => (
-                self.client.update(&wanted).await,
+                self.client.replace(&wanted, "").await,
                 (
                     "FailedToUpdateEndpoint",
                     format!("Failed to update endpoint {key}"),
@@ -187,7 +191,7 @@ fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
 type AddressKey = (String, String);
 
 /// The pods' addresses, grouped so that ports with the same addresses share a subset.
-fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
+fn subsets(service: &Service, pods: &[Arc<PodSummary>]) -> Vec<EndpointSubset> {
     let publish = publishes_not_ready(service);
     let mut by_key: BTreeMap<AddressKey, EndpointAddress> = BTreeMap::new();
     // Ports (none for a headless service without ports) with the ready and the other addresses.
@@ -208,7 +212,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
                     by_port.len() - 1
                 });
             let (ready, other) = &mut by_port[at].1;
-            if publish || is_ready(pod) {
+            if publish || pod.readiness.is_ready {
                 ready.insert(key.clone())
             } else {
                 other.insert(key.clone())
@@ -238,7 +242,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     by_addresses.into_iter().map(subset).collect()
 }
 
-fn endpoint_ports(service: &Service, pod: &Pod) -> Vec<Option<EndpointPort>> {
+fn endpoint_ports(service: &Service, pod: &PodSummary) -> Vec<Option<EndpointPort>> {
     if ports(service).is_empty() {
         return if is_headless(service) {
             vec![None]
@@ -259,7 +263,7 @@ fn endpoint_ports(service: &Service, pod: &Pod) -> Vec<Option<EndpointPort>> {
 }
 
 /// The pod's address of the service's first family.
-fn address(service: &Service, pod: &Pod) -> Option<EndpointAddress> {
+fn address(service: &Service, pod: &PodSummary) -> Option<EndpointAddress> {
     let spec = service.spec.as_ref()?;
     let family = spec
         .ip_families
@@ -272,18 +276,12 @@ fn address(service: &Service, pod: &Pod) -> Option<EndpointAddress> {
             .and_then(|ip| ip.parse::<IpAddr>().ok())
             .is_some_and(|ip| ip.is_ipv6())
     });
-    let ip = addresses(pod).into_iter().find(|ip| ip.is_ipv6() == ipv6)?;
+    let ip = pod.addresses.iter().find(|ip| ip.is_ipv6() == ipv6)?;
     Some(EndpointAddress {
         ip: ip.to_string(),
         hostname: hostname(pod, service),
-        node_name: Some(node_name(pod).to_owned()).filter(|name| !name.is_empty()),
-        target_ref: Some(ObjectReference {
-            kind: Some("Pod".into()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
-            ..ObjectReference::default()
-        }),
+        node_name: Some(pod.node.to_string()).filter(|name| !name.is_empty()),
+        target_ref: Some(pod.reference()),
     })
 }
 
@@ -292,7 +290,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(name: &str, ip: &str, ready: bool, named: bool) -> Arc<Pod> {
+    fn pod(name: &str, ip: &str, ready: bool, named: bool) -> Arc<PodSummary> {
         let ports = if named {
             json!([{"name": "admin", "containerPort": 9000}])
         } else {
@@ -304,7 +302,7 @@ mod tests {
             "status": {"podIP": ip, "phase": "Running",
                 "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}]},
         });
-        Arc::new(serde_json::from_value(value).expect("a pod"))
+        PodSummary::of(&serde_json::from_value(value).expect("a pod"))
     }
 
     fn service() -> Service {

@@ -19,7 +19,8 @@ use super::{HEADLESS, is_headless};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
 use crate::support::{
-    Expectations, Meta, Selector, is_namespace_terminating, owner_reference, route_dependents,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, is_namespace_terminating, owner_reference,
+    route_dependents,
 };
 
 const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -42,8 +43,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     enqueue_on_change(&services, queue);
     enqueue_on_change(&endpoints, queue);
     let expectations = Arc::new(Expectations::default());
+    let batcher = Batcher::new(context, queue, SHORT_BATCH);
     // Slices are never adopted.
-    route_dependents::<Endpoints, EndpointSlice>(context, queue, expectations.clone(), |_| {
+    route_dependents::<Endpoints, EndpointSlice>(context, &batcher, expectations.clone(), |_| {
         Selector::new(None)
     });
     let slices = context.informer::<EndpointSlice>();

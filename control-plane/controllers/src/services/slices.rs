@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Client, EventRecorder, EventType, Informer, ObjectKey, is_not_found};
+use api_client::{Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found};
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
@@ -18,13 +18,13 @@ use super::allocation::{Actions, Desired, allocate};
 use super::topology;
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
-    HEADLESS, addresses, belongs, hostname, is_headless, ports, publishes_not_ready, route,
-    selected_pods, selector, target_port,
+    HEADLESS, belongs, hostname, is_headless, ports, publishes_not_ready, route, selected_pods,
+    selector, target_port,
 };
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{
-    Expectations, Meta, Selector, is_namespace_terminating, is_ready, node_name, owner_reference,
+    Expectations, Meta, PodSummary, Selector, is_namespace_terminating, owner_reference,
     route_dependents,
 };
 
@@ -36,11 +36,11 @@ pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
 const BY_SERVICE: &str = "managed slices by service";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    route(context, queue);
+    let batcher = route(context, queue);
     topology::route_nodes(context, queue);
     let expectations = Arc::new(Expectations::default());
     // Slices are never adopted.
-    route_dependents::<Service, EndpointSlice>(context, queue, expectations.clone(), |_| {
+    route_dependents::<Service, EndpointSlice>(context, &batcher, expectations.clone(), |_| {
         Selector::new(None)
     });
     let slices = context.informer::<EndpointSlice>();
@@ -59,7 +59,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         client: context.client.clone(),
         recorder: context.recorder.clone(),
         services: context.informer(),
-        pods: context.informer(),
+        pods: context.pod_summaries(),
         nodes: context.informer(),
         slices,
         expectations,
@@ -71,7 +71,7 @@ struct EndpointSlices {
     client: Client,
     recorder: EventRecorder,
     services: Informer<Service>,
-    pods: Informer<Pod>,
+    pods: Summaries<PodSummary>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     expectations: Arc<Expectations>,
@@ -98,7 +98,7 @@ impl Controller for EndpointSlices {
         let mut nodeless = false;
         let mut desired = Vec::new();
         for pod in pods.iter().filter(|pod| belongs(pod, true)) {
-            let node = self.nodes.get(&ObjectKey::new("", node_name(pod)));
+            let node = self.nodes.get(&ObjectKey::new("", &*pod.node));
             if node.is_none() && !publishes_not_ready(&service) {
                 nodeless = true;
                 continue;
@@ -157,7 +157,7 @@ impl EndpointSlices {
             }
         }
         for slice in &actions.update {
-            self.client.update(slice).await?;
+            self.client.replace(slice, "").await?;
         }
         for slice in &actions.delete {
             match self
@@ -217,7 +217,7 @@ fn family(address: IpAddr) -> &'static str {
 }
 
 /// One endpoint per address family of the pod, with the ports that the service leads to there.
-fn endpoints_of(service: &Service, pod: &Pod, node: Option<&Node>) -> Vec<Desired> {
+fn endpoints_of(service: &Service, pod: &PodSummary, node: Option<&Node>) -> Vec<Desired> {
     let ports: Vec<EndpointPort> = ports(service)
         .iter()
         .filter_map(|port| {
@@ -230,7 +230,7 @@ fn endpoints_of(service: &Service, pod: &Pod, node: Option<&Node>) -> Vec<Desire
         })
         .collect();
     let mut by_family: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for address in addresses(pod) {
+    for &address in &pod.addresses {
         by_family
             .entry(family(address))
             .or_default()
@@ -246,14 +246,19 @@ fn endpoints_of(service: &Service, pod: &Pod, node: Option<&Node>) -> Vec<Desire
         .collect()
 }
 
-fn endpoint(service: &Service, pod: &Pod, node: Option<&Node>, addresses: Vec<String>) -> Endpoint {
-    let (serving, terminating) = (is_ready(pod), pod.is_deleting());
+fn endpoint(
+    service: &Service,
+    pod: &PodSummary,
+    node: Option<&Node>,
+    addresses: Vec<String>,
+) -> Endpoint {
+    let (serving, terminating) = (pod.readiness.is_ready, pod.is_deleting);
     let ready = publishes_not_ready(service) || (serving && !terminating);
     let zone = node
         .and_then(|node| node.labels().get(ZONE))
         .filter(|zone| !zone.is_empty())
         .cloned();
-    let node_name = Some(node_name(pod).to_owned()).filter(|name| !name.is_empty());
+    let node_name = Some(pod.node.to_string()).filter(|name| !name.is_empty());
     Endpoint {
         addresses,
         conditions: Some(EndpointConditions {
@@ -266,13 +271,7 @@ fn endpoint(service: &Service, pod: &Pod, node: Option<&Node>, addresses: Vec<St
             .flatten(),
         hostname: hostname(pod, service),
         node_name,
-        target_ref: Some(ObjectReference {
-            kind: Some("Pod".into()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
-            ..ObjectReference::default()
-        }),
+        target_ref: Some(pod.reference()),
         zone,
         deprecated_topology: None,
     }
@@ -301,6 +300,7 @@ fn hints(service: &Service, zone: Option<&str>, node: Option<&str>) -> Option<En
 #[cfg(test)]
 mod tests {
     use super::*;
+    use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
     fn text(publish: bool, ready: bool, terminating: bool) -> String {
@@ -326,7 +326,7 @@ mod tests {
         }
         let node: Node =
             serde_json::from_value(json!({"metadata": {"labels": {ZONE: "z1"}}})).expect("a node");
-        let all = endpoints_of(&service, &pod, Some(&node));
+        let all = endpoints_of(&service, &PodSummary::of(&pod), Some(&node));
         let line = |d: &Desired| {
             let conditions = d.endpoint.conditions.as_ref().expect("conditions");
             let flag = |value: Option<bool>| if value == Some(true) { "1" } else { "0" };

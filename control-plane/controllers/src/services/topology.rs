@@ -53,6 +53,10 @@ pub(super) fn is_auto(service: &Service) -> bool {
 /// Queues the Services with hints when the CPUs of a zone change.
 pub(super) fn route_nodes(context: &Context, queue: &Queue) {
     let (services, queue) = (context.informer::<Service>(), queue.clone());
+    const AUTO: &str = "with topology hints";
+    services.add_index(AUTO, |service| {
+        Vec::from_iter(is_auto(service).then(String::new))
+    });
     context.informer::<Node>().on_change(move |change| {
         if let Change::Applied {
             old: Some(old),
@@ -62,7 +66,7 @@ pub(super) fn route_nodes(context: &Context, queue: &Queue) {
         {
             return;
         }
-        for service in services.list().iter().filter(|service| is_auto(service)) {
+        for service in services.by_index(AUTO, "") {
             queue.add(ObjectKey::of(service.as_ref()));
         }
     });

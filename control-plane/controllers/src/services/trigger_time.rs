@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use api_client::ObjectKey;
 use api_machinery::format_time;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
-use crate::support::Meta;
+use crate::support::{Meta, PodSummary};
 
 pub(super) const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 /// When a Service was created, and when each of its pods last became ready or not, by name.
-type Times = (Timestamp, HashMap<String, Timestamp>);
+type Times = (Timestamp, HashMap<Arc<ObjectKey>, Timestamp>);
 
 /// The times of each Service, as they were at its last reconciliation.
 #[derive(Default)]
@@ -24,10 +24,10 @@ pub(super) struct TriggerTimes(Mutex<HashMap<ObjectKey, Times>>);
 
 impl TriggerTimes {
     /// The earliest change since the last call; none where no time tells of it, as for a pod that went.
-    pub(super) fn observe(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
+    pub(super) fn observe(&self, service: &Service, pods: &[Arc<PodSummary>]) -> Option<Timestamp> {
         let times = pods
             .iter()
-            .filter_map(|pod| Some((pod.name().to_owned(), ready_changed(pod)?)));
+            .filter_map(|pod| Some((pod.metadata.key.clone(), pod.readiness.changed?)));
         let times: HashMap<_, _> = times.collect();
         let (key, created) = (ObjectKey::of(service), service.created());
         let mut all = self.0.lock();
@@ -47,12 +47,6 @@ impl TriggerTimes {
     pub(super) fn forget(&self, service: &ObjectKey) {
         self.0.lock().remove(service);
     }
-}
-
-fn ready_changed(pod: &Pod) -> Option<Timestamp> {
-    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    let ready = conditions.iter().find(|c| c.type_ == "Ready")?;
-    Some(ready.last_transition_time.as_ref()?.0)
 }
 
 /// For an object that is written anyway. Without a time, the one of an earlier change must not stay.
@@ -86,9 +80,9 @@ mod tests {
                 let ready =
                     json!({"type": "Ready", "status": "True", "lastTransitionTime": at(second)});
                 let pod = json!({"metadata": {"name": name}, "status": {"conditions": [ready]}});
-                Arc::new(from_value(pod).expect("a pod"))
+                PodSummary::of(&from_value(pod).expect("a pod"))
             };
-            let pods: Vec<Arc<Pod>> = pods.into_iter().map(pod).collect();
+            let pods: Vec<Arc<PodSummary>> = pods.into_iter().map(pod).collect();
             annotate(&mut metadata, times.observe(&service, &pods));
             let written = metadata
                 .annotations

@@ -62,7 +62,7 @@ pub(crate) async fn revisions_of<O: Kind>(
     owner: &O,
     selector: &Selector,
 ) -> Outcome<Vec<Arc<ControllerRevision>>> {
-    let candidates = owned_and_orphans(revisions, owner);
+    let candidates = owned_and_orphans(revisions, owner, selector);
     let mut all = claim_objects(client, owner, selector, candidates, None).await?;
     all.sort_by(|a, b| {
         a.revision

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_client::{Label, label_pairs};
 use component_helpers::Operator;
 use corev1_helpers::selector_matches;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
@@ -37,6 +38,24 @@ impl Selector {
             s.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
                 && s.match_expressions.as_ref().is_none_or(Vec::is_empty)
         })
+    }
+
+    /// Labels that everything has that is selected; none if nothing is.
+    pub(crate) fn required(&self) -> Option<Vec<Label<'_>>> {
+        let selector = self.0.as_ref()?;
+        let expressions = selector.match_expressions.iter().flatten();
+        let equalities = expressions.filter_map(|r| match r.values.as_deref() {
+            Some([value]) if r.operator == "In" => Some((r.key.as_str(), value.as_str())),
+            _ => None,
+        });
+        Some(
+            selector
+                .match_labels
+                .iter()
+                .flat_map(label_pairs)
+                .chain(equalities)
+                .collect(),
+        )
     }
 
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {

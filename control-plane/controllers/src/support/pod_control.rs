@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use api_client::{Client, DeleteOptions, EventRecorder, EventType, Kind, is_not_found};
-use api_machinery::Status;
+use api_machinery::{Status, scan};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -30,13 +30,15 @@ impl PodControl {
         }
     }
 
-    pub(crate) async fn create<O: Kind>(&self, owner: &O, pod: &Pod) -> Result<Pod, Status> {
-        match self.client.create(Some(Meta::namespace(owner)), pod).await {
+    pub(crate) async fn create<O: Kind>(&self, owner: &O, pod: &Pod) -> Result<(), Status> {
+        let namespace = Some(Meta::namespace(owner));
+        match self.client.post::<Pod>(namespace, "", "", pod).await {
             Ok(created) => {
-                let message = format!("Created pod: {}", created.name());
+                let name = scan::metadata_text(&created, "name").unwrap_or_default();
+                let message = format!("Created pod: {name}");
                 self.recorder
                     .record_for(owner, EventType::Normal, "SuccessfulCreate", message);
-                Ok(created)
+                Ok(())
             }
             Err(status) => {
                 if !is_namespace_terminating(&status) {
@@ -50,18 +52,23 @@ impl PodControl {
     }
 
     /// Deletes exactly this pod, not another that has taken its name. A pod that is gone answers NotFound.
-    pub(crate) async fn delete<O: Kind>(&self, owner: &O, pod: &Pod) -> Result<(), Status> {
+    pub(crate) async fn delete<O: Kind>(
+        &self,
+        owner: &O,
+        name: &str,
+        uid: &str,
+    ) -> Result<(), Status> {
         let options = DeleteOptions {
-            uid: pod.metadata.uid.clone(),
+            uid: Some(uid.into()),
             ..DeleteOptions::default()
         };
         let result = self
             .client
-            .delete::<Pod>(Some(pod.namespace()), pod.name(), &options)
+            .delete::<Pod>(Some(Meta::namespace(owner)), name, &options)
             .await;
         match &result {
             Ok(()) => {
-                let message = format!("Deleted pod: {}", pod.name());
+                let message = format!("Deleted pod: {name}");
                 self.recorder
                     .record_for(owner, EventType::Normal, "SuccessfulDelete", message);
             }

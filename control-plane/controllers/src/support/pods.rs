@@ -9,10 +9,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::Meta;
-
-/// Annotation: pods with a lower number are deleted first.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+use super::{Meta, PodSummary};
 
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status
@@ -61,30 +58,53 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
-fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    condition(pod, "Ready")
-        .filter(|c| c.status == "True")?
-        .last_transition_time
-        .as_ref()
-        .map(|t| t.0)
+/// A pod's condition `Ready`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Readiness {
+    pub is_ready: bool,
+    pub changed: Option<Timestamp>,
 }
 
-/// Ready for at least `min_ready_seconds`.
+impl Readiness {
+    pub(crate) fn of(pod: &Pod) -> Self {
+        let changed = condition(pod, "Ready").and_then(|c| c.last_transition_time.as_ref());
+        Self {
+            is_ready: is_ready(pod),
+            changed: changed.map(|time| time.0),
+        }
+    }
+
+    fn ready_since(self) -> Option<Timestamp> {
+        self.changed.filter(|_| self.is_ready)
+    }
+
+    /// Ready for at least `min_ready_seconds`.
+    pub(crate) fn is_available(self, min_ready_seconds: i32, now: Timestamp) -> bool {
+        self.is_ready
+            && (min_ready_seconds == 0
+                || self.available_in(min_ready_seconds, now) == Some(Duration::ZERO))
+    }
+
+    /// How long a ready pod still has to stay so until it counts as available.
+    fn available_in(self, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
+        let at = self.ready_since()? + SignedDuration::from_secs(min_ready_seconds.into());
+        Some(crate::context::until(now, at))
+    }
+}
+
+impl From<&Arc<Pod>> for Readiness {
+    fn from(pod: &Arc<Pod>) -> Self {
+        Self::of(pod)
+    }
+}
+
 pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
-    is_ready(pod)
-        && (min_ready_seconds == 0
-            || available_in(pod, min_ready_seconds, now) == Some(Duration::ZERO))
-}
-
-/// How long a ready pod still has to stay so until it counts as available.
-pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
-    let at = ready_since(pod)? + SignedDuration::from_secs(min_ready_seconds.into());
-    Some(crate::context::until(now, at))
+    Readiness::of(pod).is_available(min_ready_seconds, now)
 }
 
 /// When the next of `pods` will become available by the passing of time alone.
-pub(crate) fn next_availability<'a>(
-    pods: impl IntoIterator<Item = &'a Arc<Pod>>,
+pub(crate) fn next_availability(
+    pods: impl IntoIterator<Item = impl Into<Readiness>>,
     min_ready_seconds: i32,
     now: Timestamp,
 ) -> Option<Duration> {
@@ -92,7 +112,7 @@ pub(crate) fn next_availability<'a>(
         return None;
     }
     pods.into_iter()
-        .filter_map(|p| available_in(p, min_ready_seconds, now))
+        .filter_map(|pod| pod.into().available_in(min_ready_seconds, now))
         .filter(|d| !d.is_zero())
         .min()
 }
@@ -121,18 +141,18 @@ pub(crate) fn pod_from_template(
 /// The `count` pods whose loss hurts least. `related` are all pods that serve the same purpose: a pod that shares its node
 /// with more of them goes first.
 pub(crate) fn pods_to_delete(
-    pods: &[Arc<Pod>],
-    related: &[Arc<Pod>],
+    pods: &[Arc<PodSummary>],
+    related: &[Arc<PodSummary>],
     count: usize,
     now: Timestamp,
-) -> Vec<Arc<Pod>> {
+) -> Vec<Arc<PodSummary>> {
     let mut chosen = pods.to_vec();
     if count < pods.len() {
         let mut on_node: HashMap<&str, usize> = HashMap::new();
-        for pod in related.iter().filter(|p| is_active(p)) {
-            *on_node.entry(node_name(pod)).or_default() += 1;
+        for pod in related.iter().filter(|p| p.is_active()) {
+            *on_node.entry(&pod.node).or_default() += 1;
         }
-        let rank = |pod: &Pod| on_node.get(node_name(pod)).copied().unwrap_or(0);
+        let rank = |pod: &PodSummary| on_node.get(&*pod.node).copied().unwrap_or(0);
         chosen.sort_by(|a, b| deletion_order(a, b, rank(a), rank(b), now));
     }
     chosen.truncate(count);
@@ -140,8 +160,14 @@ pub(crate) fn pods_to_delete(
 }
 
 /// Less means: deleted earlier.
-fn deletion_order(a: &Pod, b: &Pod, rank_a: usize, rank_b: usize, now: Timestamp) -> Ordering {
-    let assigned = |pod| !node_name(pod).is_empty();
+fn deletion_order(
+    a: &PodSummary,
+    b: &PodSummary,
+    rank_a: usize,
+    rank_b: usize,
+    now: Timestamp,
+) -> Ordering {
+    let assigned = |pod: &PodSummary| !pod.node.is_empty();
     let age = |a: Timestamp, b: Timestamp| {
         if a == b {
             Ordering::Equal
@@ -151,63 +177,19 @@ fn deletion_order(a: &Pod, b: &Pod, rank_a: usize, rank_b: usize, now: Timestamp
     };
     assigned(a)
         .cmp(&assigned(b))
-        .then_with(|| phase_rank(a).cmp(&phase_rank(b)))
-        .then_with(|| is_ready(a).cmp(&is_ready(b)))
-        .then_with(|| deletion_cost(a).cmp(&deletion_cost(b)))
+        .then_with(|| a.phase_rank.cmp(&b.phase_rank))
+        .then_with(|| a.readiness.is_ready.cmp(&b.readiness.is_ready))
+        .then_with(|| a.deletion_cost.cmp(&b.deletion_cost))
         .then_with(|| rank_b.cmp(&rank_a))
-        .then_with(|| match (ready_since(a), ready_since(b)) {
-            (Some(at), Some(bt)) if at != bt => age(at, bt).then_with(|| a.uid().cmp(b.uid())),
-            _ => Ordering::Equal,
-        })
-        .then_with(|| restarts(b).cmp(&restarts(a)))
-        .then_with(|| age(a.created(), b.created()))
+        .then_with(
+            || match (a.readiness.ready_since(), b.readiness.ready_since()) {
+                (Some(at), Some(bt)) if at != bt => age(at, bt).then_with(|| a.uid().cmp(b.uid())),
+                _ => Ordering::Equal,
+            },
+        )
+        .then_with(|| b.restarts.cmp(&a.restarts))
+        .then_with(|| age(a.created, b.created))
         .then_with(|| a.uid().cmp(b.uid()))
-}
-
-fn phase_rank(pod: &Pod) -> u8 {
-    match phase(pod) {
-        "Unknown" => 1,
-        "Running" => 2,
-        _ => 0,
-    }
-}
-
-fn deletion_cost(pod: &Pod) -> i32 {
-    pod.annotation(DELETION_COST)
-        .and_then(|cost| cost.parse().ok())
-        .unwrap_or(0)
-}
-
-/// Most restarts of any container, then of any sidecar.
-fn restarts(pod: &Pod) -> (i32, i32) {
-    let Some(status) = &pod.status else {
-        return (0, 0);
-    };
-    let containers = status
-        .container_statuses
-        .iter()
-        .flatten()
-        .map(|c| c.restart_count)
-        .max()
-        .unwrap_or(0);
-    let sidecar = |name: &str| {
-        let init = pod
-            .spec
-            .iter()
-            .filter_map(|s| s.init_containers.as_ref())
-            .flatten()
-            .find(|c| c.name == name);
-        init.is_some_and(|c| c.restart_policy.as_deref() == Some("Always"))
-    };
-    let sidecars = status
-        .init_container_statuses
-        .iter()
-        .flatten()
-        .filter(|c| sidecar(&c.name));
-    (
-        containers,
-        sidecars.map(|c| c.restart_count).max().unwrap_or(0),
-    )
 }
 
 /// Ages are compared by magnitude, so that among pods of about the same age the choice is spread.
@@ -221,6 +203,7 @@ fn logarithmic_age(since: Timestamp, now: Timestamp) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::support::pod_summary::DELETION_COST;
     use serde_json::json;
 
     fn pod(name: &str, node: &str, phase: &str, ready: bool, cost: i32) -> Arc<Pod> {
@@ -250,6 +233,10 @@ mod tests {
             pod("other", "n1", "Running", true, 0),
             pods[1].clone(),
         ];
+        let (pods, related) = (
+            pods.map(|p| PodSummary::of(&p)),
+            related.map(|p| PodSummary::of(&p)),
+        );
         let names = |count| -> Vec<String> {
             pods_to_delete(&pods, &related, count, now)
                 .iter()

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use api_client::{Change, Informer, Kind, ObjectKey};
+use api_client::{Change, Informer, Kind, ObjectKey, SelectorIndex};
+use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use parking_lot::Mutex;
 
-use super::{Expectations, Meta, Selector, controller_of};
-use crate::context::{Context, Queue};
+use super::{Batcher, Expectations, Meta, Selector, controller_of};
+use crate::context::Context;
 use crate::error::Outcome;
 
 /// Index: the namespace of every object that has no controller.
@@ -31,10 +33,63 @@ fn orphan_namespace<K: Kind>(object: &K) -> Vec<String> {
 pub(crate) fn owned_and_orphans<O: Kind, K: Kind>(
     dependents: &Informer<K>,
     owner: &O,
+    selector: &Selector,
 ) -> Vec<Arc<K>> {
     let mut all = dependents.by_owner(Meta::uid(owner));
-    all.extend(dependents.by_index(ORPHANS, Meta::namespace(owner)));
+    all.extend(orphans(dependents, Meta::namespace(owner), selector));
     all
+}
+
+/// What the selector matches, and has no controller.
+pub(crate) fn orphans<K: Kind>(
+    dependents: &Informer<K>,
+    namespace: &str,
+    selector: &Selector,
+) -> Vec<Arc<K>> {
+    if dependents.count_by_index(ORPHANS, namespace) > 0
+        && let Some(required) = selector.required()
+    {
+        return dependents.select(namespace, &required, |object| {
+            object.controller.is_none() && selector.matches(&object.labels)
+        });
+    }
+    Vec::new()
+}
+
+/// Finds the objects whose selectors may match some labels.
+#[derive(Clone)]
+pub(crate) struct Selectors<O> {
+    owners: Informer<O>,
+    index: Arc<Mutex<SelectorIndex>>,
+}
+
+impl<O: Kind> Selectors<O> {
+    /// To be called before changes of the owners are put into the queue: an owner is then found here before its first
+    /// reconciliation reads what it selects, and no change falls between the two.
+    pub(crate) fn new(context: &Context, selector: fn(&O) -> Outcome<Selector>) -> Self {
+        let (owners, index) = (
+            context.informer::<O>(),
+            Arc::<Mutex<SelectorIndex>>::default(),
+        );
+        let updated = index.clone();
+        owners.on_change(move |change| {
+            let selector = match change {
+                Change::Applied { new, .. } => selector(new).ok(),
+                Change::Deleted(_) => None,
+            };
+            let required = selector.as_ref().and_then(Selector::required);
+            updated.lock().set(
+                &ObjectKey::of(change.object().as_ref()),
+                required.as_deref(),
+            );
+        });
+        Self { owners, index }
+    }
+
+    pub(crate) fn candidates(&self, namespace: &str, labels: &Labels) -> Vec<Arc<O>> {
+        let keys = self.index.lock().candidates(namespace, labels);
+        keys.iter().filter_map(|key| self.owners.get(key)).collect()
+    }
 }
 
 /// The owner behind a reference, if it is of kind `O` and still the same object.
@@ -43,35 +98,42 @@ pub(crate) fn resolve<O: Kind>(
     namespace: &str,
     reference: &OwnerReference,
 ) -> Option<Arc<O>> {
+    let owner = owners.get(&resolve_key(owners, namespace, reference)?);
+    owner.filter(|o| Meta::uid(o.as_ref()) == reference.uid)
+}
+
+/// As [`resolve`], without parsing the owner.
+fn resolve_key<O: Kind>(
+    owners: &Informer<O>,
+    namespace: &str,
+    reference: &OwnerReference,
+) -> Option<ObjectKey> {
     if reference.kind != O::KIND
         || reference.api_version.split('/').next() != O::API_VERSION.split('/').next()
     {
         return None;
     }
-    owners
-        .get(&ObjectKey::new(namespace, &reference.name))
-        .filter(|o| Meta::uid(o.as_ref()) == reference.uid)
+    let key = ObjectKey::new(namespace, &reference.name);
+    (*owners.metadata(&key)?.uid == *reference.uid).then_some(key)
 }
 
 /// Puts the owners (of kind `O`) of every dependent that changes into the queue, tells `expectations` what was seen, and
-/// for orphans asks every owner whose selector matches.
+/// for orphans asks every owner whose selector matches. Comes before the owners' own handlers, as [`Selectors::new`].
 pub(crate) fn route_dependents<O: Kind, K: Kind>(
     context: &Context,
-    queue: &Queue,
+    queue: &Batcher,
     expectations: Arc<Expectations>,
     selector: fn(&O) -> Outcome<Selector>,
 ) {
     let owners = context.informer::<O>();
     let dependents = context.informer::<K>();
     index_orphans(&dependents);
+    let selectors = Selectors::new(context, selector);
     let queue = queue.clone();
     dependents.on_change(move |change| {
         let object = change.object().as_ref();
         let namespace = Meta::namespace(object);
-        let owner_key = |object: &K| -> Option<ObjectKey> {
-            let owner = resolve(&owners, namespace, controller_of(object)?)?;
-            Some(ObjectKey::of(owner.as_ref()))
-        };
+        let owner_key = |object: &K| resolve_key(&owners, namespace, controller_of(object)?);
         let key = owner_key(object);
         match change {
             Change::Deleted(_) => {
@@ -100,7 +162,7 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
                         || controller_of(old.as_ref()).is_some() != controller_of(object).is_some()
                 });
                 if controller_of(object).is_none() && moved && !Meta::is_deleting(object) {
-                    for owner in owners.list_namespace(namespace) {
+                    for owner in selectors.candidates(namespace, Meta::labels(object)) {
                         if selector(&owner)
                             .is_ok_and(|s| !s.is_empty() && s.matches(Meta::labels(object)))
                         {
@@ -117,14 +179,14 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
 /// As [`route_dependents`] for pods.
 pub(crate) fn route_pods<O: Kind>(
     context: &Context,
-    queue: &Queue,
+    queue: &Batcher,
     expectations: Arc<Expectations>,
     selector: fn(&O) -> Outcome<Selector>,
 ) {
     route_dependents::<O, Pod>(context, queue, expectations, selector);
 }
 
-fn queue_some(queue: &Queue, key: Option<ObjectKey>) {
+fn queue_some(queue: &Batcher, key: Option<ObjectKey>) {
     if let Some(key) = key {
         queue.add(key);
     }

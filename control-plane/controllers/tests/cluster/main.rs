@@ -15,6 +15,7 @@ mod nodes;
 mod orphans;
 mod quotas;
 mod ranges;
+mod scale;
 mod stuck;
 mod tokens;
 mod volumes;

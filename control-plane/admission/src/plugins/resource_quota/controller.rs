@@ -12,8 +12,8 @@ use std::time::Duration;
 use api_client::{Client, ObjectReader, RawEvent, User, Verb};
 use api_machinery::{ObjectExt, Status, parse_stored, scan};
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::StreamMap;
@@ -26,7 +26,10 @@ const RESYNC: Duration = Duration::from_secs(300);
 /// After this, a quota that changed while it was counted is counted again, and a resource that was not served is looked for.
 const RETRY: Duration = Duration::from_secs(1);
 /// Events that are taken together.
-const BATCH: usize = 1024;
+const BATCH: usize = 65_536;
+/// After a recount of more than this, the next waits three times as long as it took, up to [`RETRY`]: a large namespace is not
+/// counted again for each pod that goes.
+const QUICK_RECOUNT: Duration = Duration::from_millis(10);
 
 /// By group and plural: the namespaces in which something may have been freed.
 type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
@@ -72,20 +75,25 @@ pub async fn run_quota_controller(
                 .flat_map(|n| reader.list("", QUOTAS, Some(n)))
                 .collect(),
         };
+        let started = tokio::time::Instant::now();
         for quota in quotas {
             if !correct(&client, &*reader, &quota).await {
                 missed.insert(quota.namespace().to_owned());
             }
         }
+        if started.elapsed() > QUICK_RECOUNT {
+            tokio::time::sleep(RETRY.min(3 * started.elapsed())).await;
+        }
     }
 }
 
 async fn next_batch(watches: &mut Watches) -> Vec<((String, String), String)> {
-    match watches.ready_chunks(BATCH).next().await {
-        Some(batch) => batch,
+    let Some(first) = watches.next().await else {
         // The server is stopping.
-        None => std::future::pending().await,
-    }
+        return std::future::pending().await;
+    };
+    let ready = std::iter::from_fn(|| watches.next().now_or_never().flatten());
+    ready.take(BATCH).chain([first]).collect()
 }
 
 fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static, String>, Status> {

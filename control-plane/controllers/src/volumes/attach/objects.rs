@@ -15,13 +15,15 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use super::names::{Attachable, is_attachment};
 use super::plan::{DesiredVolume, OtherAttachment, has_spoken};
 use crate::context::{Context, Queue};
-use crate::node_lifecycle::{BY_NODE, pods_by_node};
+use crate::node_lifecycle::BY_NODE;
 use crate::support::{Meta, is_ready_node, is_terminal, node_name, taints};
 
 /// Index: how a node's status names the volume.
 const BY_UNIQUE_NAME: &str = "by unique name";
 /// Index: the volume of an attachment.
 const BY_VOLUME: &str = "by volume";
+/// Index: the node of every pod with a claim.
+const USERS_BY_NODE: &str = "with claims by node";
 
 pub(super) struct Objects {
     pub(super) nodes: Informer<Node>,
@@ -37,12 +39,15 @@ impl Objects {
         let objects = Self {
             nodes: context.informer(),
             attachments: context.informer(),
-            pods: pods_by_node(context),
+            pods: context.informer(),
             claims: context.informer(),
             volumes: context.informer(),
             drivers: context.informer(),
         };
         objects.pods.add_index(BY_CLAIM, claim_keys);
+        objects.pods.add_index(USERS_BY_NODE, |pod| {
+            Vec::from_iter(claim_names(pod).next().map(|_| node_name(pod).to_owned()))
+        });
         objects.volumes.add_index(BY_UNIQUE_NAME, |volume| {
             let volume = Attachable::of(volume);
             volume.iter().map(Attachable::unique_name).collect()
@@ -129,7 +134,7 @@ impl Objects {
     /// The volumes that have to be attached to a node, by the names of their attachments.
     pub(super) fn needed_on(&self, node: &str) -> BTreeMap<String, DesiredVolume> {
         let mut needed: BTreeMap<String, DesiredVolume> = BTreeMap::new();
-        let pods = self.pods.by_index(BY_NODE, node);
+        let pods = self.pods.by_index(USERS_BY_NODE, node);
         for pod in pods.iter().filter(|pod| uses_volumes(pod)) {
             let volumes =
                 claim_names(pod).filter_map(|(claim, is_own)| self.volume(pod, &claim, is_own));

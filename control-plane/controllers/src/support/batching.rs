@@ -1,0 +1,142 @@
+//! Folds many changes into one write while many pods change. In a quiet cluster nothing waits.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_client::{ObjectKey, shrink};
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::context::{Context, Queue};
+
+/// Batch period of work that the next step of a rollout waits for.
+pub(crate) const SHORT_BATCH: Duration = Duration::from_millis(100);
+/// Batch period of other work, as upstream's for Jobs.
+pub(crate) const LONG_BATCH: Duration = Duration::from_secs(1);
+/// How long a status that is about to change again may stay unwritten.
+const STATUS_DELAY: Duration = Duration::from_secs(2);
+
+/// Changes of pods each second, and in a burst, up to which a cluster is quiet.
+const QUIET_RATE: f64 = 100.0;
+const QUIET_BURST: f64 = 200.0;
+
+/// How fast pods change: a leaky bucket, as of a time.
+pub(crate) struct Churn(Mutex<(f64, Instant)>);
+
+impl Churn {
+    fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new((0.0, Instant::now()))))
+    }
+
+    fn watch(context: &Context) -> Arc<Self> {
+        let churn = Self::new();
+        let counted = churn.clone();
+        context.informer::<Pod>().on_change(move |_| {
+            counted.add(1.0);
+        });
+        churn
+    }
+
+    fn add(&self, changes: f64) -> f64 {
+        let (level, at) = &mut *self.0.lock();
+        let now = Instant::now();
+        let leaked = (now - std::mem::replace(at, now)).as_secs_f64() * QUIET_RATE;
+        *level = ((*level - leaked).max(0.0) + changes).min(2.0 * QUIET_BURST);
+        *level
+    }
+
+    /// From nothing in a quiet cluster to all of `longest`.
+    fn scale(&self, longest: Duration) -> Duration {
+        longest.mul_f64((self.add(0.0) / QUIET_BURST - 1.0).max(0.0))
+    }
+}
+
+/// A controller's queue, for changes that may wait for more. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Batcher {
+    queue: Queue,
+    churn: Arc<Churn>,
+    period: Duration,
+    /// When each unwritten status is due.
+    postponed: Arc<Mutex<HashMap<ObjectKey, Instant>>>,
+}
+
+impl Batcher {
+    pub(crate) fn new(context: &Context, queue: &Queue, period: Duration) -> Self {
+        Self {
+            queue: queue.clone(),
+            churn: context.churn.get_or_init(|| Churn::watch(context)).clone(),
+            period,
+            postponed: Arc::default(),
+        }
+    }
+
+    pub(crate) fn add(&self, key: ObjectKey) {
+        self.queue.add_batched(key, self.churn.scale(self.period));
+    }
+
+    /// Whether the key's status is left unwritten for now, if it `may_wait`. The key then comes again.
+    pub(crate) fn postpones(&self, key: &ObjectKey, may_wait: bool) -> bool {
+        let (now, delay) = (Instant::now(), self.churn.scale(STATUS_DELAY));
+        let postpones = may_wait && !delay.is_zero() && {
+            let mut postponed = self.postponed.lock();
+            now < *postponed.entry(key.clone()).or_insert_with(|| {
+                self.queue.add_after(key.clone(), delay);
+                now + delay
+            })
+        };
+        if !postpones {
+            self.forget(key);
+        }
+        postpones
+    }
+
+    pub(crate) fn forget(&self, key: &ObjectKey) {
+        let mut postponed = self.postponed.lock();
+        postponed.remove(key);
+        shrink(&mut postponed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// Reconciliations and writes of the status that so many changes of one owner's pods cause in ten seconds.
+    async fn work(changes: u32) -> (u32, u32) {
+        let (queue, churn) = (Queue::new(), Churn::new());
+        let batcher = Batcher {
+            queue,
+            churn,
+            period: SHORT_BATCH,
+            postponed: Arc::default(),
+        };
+        let (mut reconciled, mut written) = (0, 0);
+        batcher.churn.add(f64::from(changes / 10));
+        for _ in 0..changes {
+            batcher.churn.add(1.0);
+            batcher.add(ObjectKey::default());
+            while let Some(Some(key)) = batcher.queue.next().now_or_never() {
+                reconciled += 1;
+                written += u32::from(!batcher.postpones(&key, true));
+                batcher.queue.done(&key);
+            }
+            tokio::time::advance(Duration::from_secs(10) / changes).await;
+        }
+        (reconciled, written)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_busy_cluster_batches_and_its_statuses_are_still_written() {
+        assert_eq!(work(500).await, (500, 500));
+        let (reconciled, written) = work(5000).await;
+        assert!(
+            reconciled < 150 && (4..=5).contains(&written),
+            "{reconciled}, {written}"
+        );
+    }
+}
