@@ -26,6 +26,7 @@ use tokio_util::task::TaskTracker;
 use crate::config::ControlPlaneConfig;
 use crate::endpoints::LivingMasters;
 use crate::leader::{Leader, Leadership};
+use crate::leader_threads::LeaderThreads;
 use crate::network_policies::{self, NetworkPolicies};
 use crate::rotation::{self, Rotation};
 use crate::scrape_targets::ScrapeTargets;
@@ -48,6 +49,8 @@ pub enum ControlPlaneError {
     Api(#[from] StartError),
     #[error("cannot create the cluster's bootstrap objects: {0}")]
     FirstObjects(String),
+    #[error("cannot start the threads of scheduler and controllers: {0}")]
+    Threads(#[source] std::io::Error),
 }
 
 /// A running control plane.
@@ -59,6 +62,7 @@ pub struct ControlPlane {
     shutdown: CancellationToken,
     _ends_with_it: DropGuard,
     tasks: TaskTracker,
+    _threads: LeaderThreads,
 }
 
 /// The cluster's certificates as `config` needs them: those that are there, new ones where they are missing.
@@ -173,7 +177,8 @@ impl ControlPlane {
             living,
             health: config.health.clone(),
         };
-        tasks.spawn(leader.run(shutdown.clone()));
+        let threads = LeaderThreads::start().map_err(ControlPlaneError::Threads)?;
+        tasks.spawn_on(leader.run(shutdown.clone()), &threads.handle);
         let rotation = Rotation {
             pki: pki.clone(),
             tls,
@@ -194,6 +199,7 @@ impl ControlPlane {
             _ends_with_it: shutdown.clone().drop_guard(),
             shutdown,
             tasks,
+            _threads: threads,
         })
     }
 

@@ -10,6 +10,7 @@ mod control_plane;
 mod endpoints;
 mod kubeadm;
 mod leader;
+mod leader_threads;
 mod local_storage;
 mod network_policies;
 mod own_node;
