@@ -33,7 +33,6 @@ use parking_lot::Mutex;
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::options::AutoscalingOptions;
-use crate::support::Meta;
 use calculate::{ReplicaCalculator, Tolerances};
 use evaluate::{Evaluation, Failure, Proposal};
 use history::{Bounds, History};
