@@ -5,7 +5,7 @@ put() { install -D -m 644 /dev/stdin "$tree/$1"; }
 
 install -D "$BINARY" "$tree/bin/xebec"
 install -D -m 644 -t "$tree/lib/systemd/system" packaging/systemd/*.service
-(cd packaging && find examples -type f -exec install -D -m 644 {} "$tree/share/xebec/{}" \;)
+(cd packaging && find examples monitoring -type f -exec install -D -m 644 {} "$tree/share/xebec/{}" \;)
 install -D -m 644 -t "$tree/share/doc/xebec" README.md CHANGELOG.md LICENSE NOTICE
 install -D -m 644 -t "$tree/share/doc/xebec/docs" docs/*.md
 xebec completion bash | put share/bash-completion/completions/xebec

@@ -66,6 +66,16 @@ if [ ! -x "$folder/etcd" ] || [ ! -x "$folder/etcdctl" ]; then
     rm -rf --one-file-system "$unpacked"
 fi
 
+# Debian 12's Prometheus, likewise only unpacked: conda-forge's has no promtool.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/prometheus"
+if [ ! -x "$folder/promtool" ]; then
+    echo "==> Unpacking Prometheus and promtool"
+    unpacked=$(mktemp -d)
+    mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=prometheus bookworm "$unpacked"
+    install -D -m 755 -t "$folder" "$unpacked"/usr/bin/{prometheus,promtool}
+    rm -rf --one-file-system "$unpacked"
+fi
+
 # etcd 3.5, from PyPI.
 etcd_version=3.5.1
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/etcd-$etcd_version"

@@ -324,6 +324,7 @@ fn show_metrics(
     lifetime: &Lifetime,
 ) {
     let metrics = masters::metrics::Metrics {
+        health: identified.health.clone(),
         store: store.clone(),
         front,
         living,

@@ -7,6 +7,7 @@ use component_metrics::Kind::Gauge;
 use component_metrics::{Collector, Component, Page};
 use control_plane::{LivingMasters, ScrapeTargets};
 use etcd_api::Front;
+use health::Health;
 use raft_store::{AlarmKind, Member, Store};
 
 /// How soon Prometheus can find a master that has joined.
@@ -18,6 +19,7 @@ pub struct Metrics {
     pub store: Store,
     pub front: Front,
     pub living: LivingMasters,
+    pub health: Health,
     pub address: IpAddr,
 }
 
@@ -56,7 +58,10 @@ impl Metrics {
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
-        let urls = self.members().flat_map(|member| member.peer_urls);
+        let masters = self
+            .members()
+            .filter(|member| !self.store.is_witness(member.id));
+        let urls = masters.flat_map(|member| member.peer_urls);
         let peers = urls.filter_map(|url| url.strip_prefix("https://")?.parse::<SocketAddr>().ok());
         peers.map(|peer| peer.ip()).chain([self.address]).collect()
     }
@@ -68,6 +73,11 @@ impl Metrics {
         for member in self.members() {
             let is_up = self.living.borrow().contains_key(&member.name);
             page.series(name, &[("master", &member.name)], is_up.into(), None);
+        }
+        let name = "xebec_health_check";
+        page.family(name, Gauge, "Whether a check of this master passes");
+        for (check, problem) in self.health.checks() {
+            page.series(name, &[("name", check)], problem.is_none().into(), None);
         }
         let (name, alarms) = ("xebec_store_alarm", self.store.known_alarms());
         page.family(name, Gauge, "Whether any member has raised an alarm");

@@ -3,5 +3,6 @@
 mod cargo_install;
 mod import;
 mod install;
+mod kube_prometheus;
 mod load;
 mod upgrade;

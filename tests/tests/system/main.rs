@@ -6,6 +6,7 @@ mod chaos;
 mod long;
 mod manual;
 mod masters;
+mod monitoring;
 mod network;
 mod node;
 mod packages;

@@ -1,0 +1,54 @@
+//! The rules of kube-prometheus are silent on a healthy cluster, and name what dies. Needs root, a machine that is not overloaded,
+//! and that project's `manifests` folder as `kube-prometheus` among the outside data.
+
+use anyhow::Result;
+
+use crate::monitoring::cluster::Monitored;
+use crate::monitoring::prometheus::{Prometheus, documents, items};
+use crate::monitoring::{OF_LOAD, lines, shipped};
+
+#[test]
+fn its_alerts_are_right() -> Result<()> {
+    let Some(folder) = skip::outside_data("kube-prometheus") else {
+        return Ok(());
+    };
+    let mut files = vec![
+        shipped("service-monitors.yaml"),
+        shipped("rules.yaml"),
+        folder.join("kubePrometheus-prometheusRule.yaml"),
+    ];
+    for entry in std::fs::read_dir(&folder)? {
+        files.extend(
+            Some(entry?.path())
+                .filter(|file| file.to_string_lossy().contains("/kubernetesControlPlane-")),
+        );
+    }
+    let (objects, mut cluster) = (documents(&files)?, Monitored::start()?);
+    let prometheus = Prometheus::start(&objects, "endpointslice", &cluster.access)?;
+    let groups = objects
+        .iter()
+        .flat_map(|object| items(&object["spec"]["groups"]));
+    let records = groups
+        .flat_map(|group| items(&group["rules"]))
+        .filter_map(|rule| rule["record"].as_str());
+    prometheus.finds(records.filter(|name| {
+        ["apiserver", "scheduler", "kubelet"]
+            .iter()
+            .any(|part| name.contains(part))
+    }))?;
+    prometheus.finds(lines("kube-prometheus.txt")?.iter().map(String::as_str))?;
+    let mut expected = vec!["Watchdog"];
+    prometheus.alerts_become(&expected, OF_LOAD)?;
+
+    cluster.node.kill()?;
+    expected.extend(["KubeletInstanceUnreachable", "TargetDown"]);
+    prometheus.alerts_become(&expected, OF_LOAD)?;
+
+    cluster.masters[0].kill()?;
+    expected.extend([
+        "KubeSchedulerInstanceUnreachable",
+        "KubeControllerManagerInstanceUnreachable",
+        "XebecMasterDown",
+    ]);
+    prometheus.alerts_become(&expected, OF_LOAD)
+}
