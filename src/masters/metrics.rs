@@ -69,9 +69,12 @@ impl Metrics {
     fn store(&self, page: &mut Page) {
         self.front.write_metrics(page);
         let name = "xebec_master_up";
-        page.family(name, Gauge, "Whether a master renews its lease");
+        page.family(name, Gauge, "Whether a master or witness renews its lease");
         for member in self.members() {
-            let is_up = self.living.borrow().contains_key(&member.name);
+            let is_up = match self.store.is_witness(member.id) {
+                true => super::witness::problems(&self.store, member.id).is_some(),
+                false => self.living.borrow().contains_key(&member.name),
+            };
             page.series(name, &[("master", &member.name)], is_up.into(), None);
         }
         let name = "xebec_health_check";

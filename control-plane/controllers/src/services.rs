@@ -5,6 +5,7 @@
 
 mod allocation;
 mod endpoints;
+mod metrics;
 mod mirroring;
 mod slices;
 mod topology;

@@ -70,6 +70,11 @@ impl HeavyWork {
         let Some(runtime) = &self.runtime else {
             return work.await;
         };
+        let queued = component_metrics::QueueMetrics::of_api_server("heavy").queued();
+        let work = async move {
+            let _working = queued.start();
+            work.await
+        };
         // Heavy work that calls the API again has its seat already; to wait for another could be for ever.
         if IS_HEAVY_THREAD.get() {
             return work.await;

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
 /// Endpoints per slice.
-const MAX_ENDPOINTS: usize = 100;
+pub(super) const MAX_ENDPOINTS: usize = 100;
 
 /// An endpoint that has to be in some slice of its address family and ports.
 #[derive(Clone, Debug, PartialEq)]

@@ -15,6 +15,7 @@ use k8s_openapi::api::discovery::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::allocation::{Actions, Desired, allocate};
+use super::metrics::{self, SliceMetrics};
 use super::topology;
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
@@ -64,6 +65,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         slices,
         expectations,
         trigger_times: TriggerTimes::default(),
+        metrics: SliceMetrics::default(),
     })
 }
 
@@ -76,6 +78,7 @@ struct EndpointSlices {
     slices: Informer<EndpointSlice>,
     expectations: Arc<Expectations>,
     trigger_times: TriggerTimes,
+    metrics: SliceMetrics,
 }
 
 #[async_trait]
@@ -85,9 +88,11 @@ impl Controller for EndpointSlices {
             // Its slices are the garbage collector's.
             self.expectations.forget(key);
             self.trigger_times.forget(key);
+            self.metrics.forget(key);
             return Ok(());
         };
         let Some(selector) = selector(&service) else {
+            self.metrics.forget(key);
             return Ok(());
         };
         if service.is_deleting() || !self.expectations.satisfied(key) {
@@ -110,11 +115,13 @@ impl Controller for EndpointSlices {
         }
         let template = template(&service);
         let existing: Vec<EndpointSlice> = existing.iter().map(|slice| (**slice).clone()).collect();
+        self.metrics.sync(key, &desired, &existing);
         let mut actions = allocate(&template, &address_types(&service), desired, existing);
         let trigger_time = self.trigger_times.observe(&service, &pods);
         for slice in actions.create.iter_mut().chain(&mut actions.update) {
             annotate(&mut slice.metadata, trigger_time);
         }
+        metrics::count(&actions);
         self.carry_out(key, actions).await?;
         if nodeless {
             return Err(Error::NotReady(format!(
