@@ -10,6 +10,7 @@ pub mod etcd_line;
 pub mod explain_connection;
 mod feature_gates;
 pub mod import;
+pub mod inflight;
 pub mod install;
 mod known_flags;
 pub mod kubelet;
@@ -254,6 +255,8 @@ pub struct ServerArgs {
     /// arguments. Use the same file on all masters.
     #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]
     pub scheduler_config: Option<SchedulerConfiguration>,
+    #[command(flatten, next_help_heading = "API Priority and Fairness")]
+    pub inflight: inflight::InflightArgs,
     #[command(flatten, next_help_heading = "Network")]
     pub network: network::NetworkArgs,
     #[command(flatten, next_help_heading = "Audit log")]

@@ -26,6 +26,8 @@ pub struct ControlPlaneConfig {
     pub node_name: String,
     /// The cluster's address ranges and network, as they change.
     pub settings: watch::Receiver<ClusterSettings>,
+    /// The seats of the API server.
+    pub inflight: api_server::InflightLimits,
     /// Further names and addresses in the API's certificate.
     pub tls_sans: Vec<String>,
     /// The audit log; none without it.

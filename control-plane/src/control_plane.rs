@@ -333,6 +333,7 @@ async fn start_api(
         kubelet_tls: Some(pki.kubelet_tls_config()?),
         encryption_key: Some(config.directory.join(ENCRYPTION_KEY_FILE)),
         settings: Settings {
+            inflight: config.inflight,
             advertise_address,
             service_cidr: (service_cidr.addr(), service_cidr.prefix_len()),
             service_ranges,

@@ -82,6 +82,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         return masters::reset(&server).await;
     }
     settings::expected(&args)?;
+    args.inflight.check()?;
     let advertise_address = tokio::select! {
         address = address::wait(&args, &health) => address,
         () = signals.received() => return Ok(()),
@@ -505,6 +506,7 @@ fn control_plane_config(
         scheduler: args.scheduler_config.clone().unwrap_or_default(),
         local_storage: !args.disable.contains(&Component::LocalStorage),
         autoscaling: args.autoscaling.options(),
+        inflight: args.inflight.limits(),
         node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
         default_tolerations: args.node_loss.default_tolerations(),
         version: format!("v1.36.0+xebec.{}", env!("CARGO_PKG_VERSION")),

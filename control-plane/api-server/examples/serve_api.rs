@@ -63,6 +63,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         audit: None,
         documents: Vec::new(),
         settings: Settings {
+            inflight: Default::default(),
             advertise_address: SocketAddr::from(([192, 0, 2, 1], listen.port())),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
             service_ranges: Default::default(),

@@ -19,7 +19,7 @@
 //! | `handlers` | verbs, subresources, the admission chain, non-resource paths |
 //! | `pipeline` | the filters that every request passes |
 //! | `loopback` | the API for callers in the process |
-//! | `controllers` | bootstrap objects, the CRD controller |
+//! | `controllers` | bootstrap objects, the CRD controller, the objects of flow control |
 //! | `server` | configuration, listener, start and shutdown |
 //!
 //! Upstream: `staging/src/k8s.io/apiserver`, `pkg/controlplane`.
@@ -42,11 +42,12 @@ mod testing;
 pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, PolicyError};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
+pub use flow_control::InflightLimits;
 pub use handlers::allocation::allocations_of;
 pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
 pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
-pub use server::component_port::ComponentPort;
 pub use registry::conversion::to_storage_version;
+pub use server::component_port::ComponentPort;
 pub use server::config::{Config, Inside, Security};
 pub use server::security::{SecurityConfig, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};

@@ -5,6 +5,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters`.
 
+mod seats;
+
 use std::any::Any;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +17,7 @@ use std::task::Poll;
 use admission::RequestRecorder;
 use api_machinery::Status;
 use auth::{PeerCertificates, RequestInfo, UserInfo};
-use flow_control::{FlowControl, HeldSeats};
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
@@ -35,10 +37,7 @@ use crate::handlers::{Core, nonresource, subresources, verbs, work_estimator};
 use crate::metrics::RequestTimer;
 
 use crate::endpoints::warnings::add_warnings;
-
-/// They never queue behind requests that wait for the store, as with upstream's FlowSchema `probes`.
-const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
-const MASTERS: &str = "system:masters";
+use seats::Classified;
 
 impl Core {
     /// Handles a request; failures are `Status` responses too.
@@ -46,12 +45,16 @@ impl Core {
         let format = Accepted::of_errors(&request.headers);
         let is_pretty = is_pretty(&request.query, &request.headers);
         let recorder = Arc::default();
-        let (outcome, audit_id) = self.process(request, &recorder).await;
+        let mut classified = None;
+        let (outcome, audit_id) = self.process(request, &recorder, &mut classified).await;
         let mut response = outcome.unwrap_or_else(|status| {
             let mut rejection = crate::endpoints::render::status(&status, format, is_pretty);
             add_warnings(&mut rejection, &recorder.warnings());
             rejection
         });
+        if let Some(classified) = classified {
+            classified.schema.set_headers(&mut response.headers);
+        }
         if let Some(id) = audit_id {
             response.headers.insert(AUDIT_ID, id);
         }
@@ -63,7 +66,7 @@ impl Core {
     /// # Errors
     /// The `Status` that the client gets.
     pub async fn handle(self: &Arc<Self>, request: Request) -> Result<Response, Status> {
-        self.process(request, &Arc::default()).await.0
+        self.process(request, &Arc::default(), &mut None).await.0
     }
 
     /// Runs, counts and records a request. The second part of the result is its id in the audit log.
@@ -71,6 +74,7 @@ impl Core {
         self: &Arc<Self>,
         request: Request,
         recorder: &Arc<RequestRecorder>,
+        classified: &mut Option<Classified>,
     ) -> (Result<Response, Status>, Option<HeaderValue>) {
         let info = RequestInfo::parse(&request.method, &request.path, &request.query);
         let is_stream = is_stream(&info);
@@ -78,7 +82,7 @@ impl Core {
         let span = request_span(&info);
         let mut record = None;
         let mut outcome = {
-            let mut work = pin!(self.run(request, info, recorder, &mut record, &span));
+            let mut work = pin!(self.run(request, info, recorder, &mut record, classified, &span));
             // In place: to hand on all that a request holds would cost small ones much.
             let guarded = poll_fn(|cx| {
                 let _entered = span.enter();
@@ -125,6 +129,7 @@ impl Core {
         info: RequestInfo,
         recorder: &Arc<RequestRecorder>,
         record: &mut Option<Box<Record>>,
+        classified: &mut Option<Classified>,
         span: &Span,
     ) -> Result<Response, Status> {
         let received = Received {
@@ -138,6 +143,8 @@ impl Core {
         let user = self
             .identify(known, &received, request.peer.as_ref(), &info, record)
             .await?;
+        *classified = self.classify(&user, &info, received.in_process);
+        let classified = classified.as_ref();
         span.record("user", user.name.as_str());
         let decision = self.authorizer.authorize(&user, &info);
         if let Some(record) = record {
@@ -163,12 +170,13 @@ impl Core {
             recorder: recorder.clone(),
         };
         let mut response = if is_stream {
-            Box::pin(self.stream(cx, request.body, request.connection)).await?
+            Box::pin(self.stream(cx, classified, request.body, request.connection)).await?
         } else {
             // Other paths, such as that of a snapshot, may take long unless the client says otherwise.
             let has_deadline = cx.info.is_resource || !cx.query.timeout.is_empty();
             let deadline = cx.deadline.filter(|_| has_deadline);
-            deadline::within(deadline, pin!(self.with_seat(cx, request.body, record))).await?
+            let work = pin!(self.with_seat(cx, classified, request.body, record));
+            deadline::within(deadline, work).await?
         };
         response
             .headers
@@ -177,36 +185,46 @@ impl Core {
         Ok(response)
     }
 
-    /// Runs a request that ends, once flow control lets it.
+    /// Runs a request that ends, once its body is there and flow control lets it.
     async fn with_seat(
         self: &Arc<Self>,
         cx: Context,
+        classified: Option<&Classified>,
         body: RequestBody,
         record: &mut Option<Box<Record>>,
     ) -> Result<Response, Status> {
-        let is_read = cx.info.is_read_only();
-        let is_probe = is_read && PROBES.contains(&cx.info.path.as_str());
-        let seat = match cx.user.is_in_group(MASTERS) || is_probe {
-            true => FlowControl::exempt(),
-            false => self.flow.enter(is_read).await?,
-        };
-        let body = self.recorded_body(&cx, body, record).await?;
-        let work = pin!(self.work(cx, body));
-        match is_read {
-            true => work.await,
-            // Webhooks are asked about writes alone.
-            false => HeldSeats::default().with(seat, work).await,
+        let body = body.read_for(&cx.user.name).await?;
+        let seats = self.wait_for_seats(&cx, classified, body.len()).await?;
+        if let Some(record) = record
+            && cx.info.is_resource
+            && !cx.info.is_read_only()
+        {
+            record.set_request_body(&body, |body| self.body_as_json(&cx, body));
         }
+        seats::holding(seats, pin!(self.work(cx, body))).await
     }
 
     /// Runs a request that ends: where everybody is served, or with the heavy work.
-    async fn work(self: &Arc<Self>, cx: Context, body: RequestBody) -> Result<Response, Status> {
-        let (body, body_bytes) = body.sized().await?;
-        if work_estimator::is_heavy(self, &cx, body_bytes) {
-            return self.heavy.run(self.clone().owned(cx, body)).await;
+    async fn work(self: &Arc<Self>, cx: Context, body: Bytes) -> Result<Response, Status> {
+        let info = &cx.info;
+        let sort = flow_control::hash((&cx.user.name, info.verb, &info.resource, &info.namespace));
+        let is_heavy = work_estimator::is_heavy(self, &cx, body.len());
+        let body = RequestBody::Ready(body);
+        if !is_heavy && self.heavy.costs.is_costly(sort) {
+            let (core, work) = (self.clone(), self.clone().owned(cx, body));
+            return self
+                .heavy
+                .run(async move { core.heavy.costs.measure(sort, work).await })
+                .await;
         }
         match cx.info.is_resource {
-            true => verbs::run(self, cx, body).await,
+            _ if is_heavy => self.heavy.run(self.clone().owned(cx, body)).await,
+            true => {
+                self.heavy
+                    .costs
+                    .measure(sort, pin!(verbs::run(self, cx, body)))
+                    .await
+            }
             false => Box::pin(nonresource::run(self, cx, body)).await,
         }
     }
@@ -226,19 +244,22 @@ impl Core {
         Box::pin(work.in_current_span())
     }
 
-    /// Runs a request whose response has no end of its own.
+    /// Runs a request whose response has no end of its own. A watch holds seats until its response begins.
     async fn stream(
         self: &Arc<Self>,
         cx: Context,
+        classified: Option<&Classified>,
         body: RequestBody,
         connection: Option<ConnectionGuard>,
     ) -> Result<Response, Status> {
         let is_watch = cx.info.verb == "watch";
-        let seat = self.flow.stream(&cx.user.name, is_watch)?;
+        let seat = self.count_stream(&cx, is_watch)?;
+        let seats = self.wait_for_seats(&cx, classified, 0).await?;
         let is_heavy = is_watch && work_estimator::is_heavy(self, &cx, 0);
+        let work = self.clone().owned(cx, body);
         let mut response = match is_heavy {
-            true => self.heavy.run(self.clone().owned(cx, body)).await?,
-            false => verbs::run(self, cx, body).await?,
+            true => seats::holding(seats, self.heavy.run(work)).await?,
+            false => seats::holding(seats, work).await?,
         };
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             if let Some(connection) = connection {
@@ -296,22 +317,6 @@ impl Core {
             record.set_impersonated_user(other);
         }
         Ok(other.map_or(user, Arc::new))
-    }
-
-    /// The body of a request that changes something is read before its verb runs, where it is recorded.
-    async fn recorded_body(
-        &self,
-        cx: &Context,
-        body: RequestBody,
-        record: &mut Option<Box<Record>>,
-    ) -> Result<RequestBody, Status> {
-        let recorded = cx.info.is_resource && !cx.info.is_read_only();
-        let Some(record) = record.as_mut().filter(|_| recorded) else {
-            return Ok(body);
-        };
-        let body = body.read().await?;
-        record.set_request_body(&body, |body| self.body_as_json(cx, body));
-        Ok(RequestBody::Ready(body))
     }
 
     fn body_as_json(&self, cx: &Context, body: &[u8]) -> Option<Value> {

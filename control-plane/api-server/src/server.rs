@@ -25,8 +25,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::aggregator::{Aggregator, Availability};
 use crate::audit::{AuditConfig, AuditError, Auditor};
-use crate::controllers::bootstrap;
 use crate::controllers::crd::CrdController;
+use crate::controllers::{bootstrap, priority_and_fairness};
 use crate::endpoints::heavy::HeavyWork;
 use crate::handlers::Core;
 use crate::handlers::resource_metrics::Scraper;
@@ -136,7 +136,7 @@ impl ApiServer {
             plugins: security.admission,
             virtual_resources: security.virtual_resources,
             scraper: Scraper::new(backend.clone()),
-            flow: FlowControl::default(),
+            flow: FlowControl::new(config.settings.inflight),
             heavy: HeavyWork::start().map_err(StartError::Threads)?,
             audit: start_audit(config.audit, &metrics, &config.health, &drained, &tasks)?,
             metrics,
@@ -156,6 +156,7 @@ impl ApiServer {
         backend.fill(core.clone());
         watch_extensions(&core, &backend, built_in, &tasks).await;
         retry_while_unavailable(|| bootstrap(&core)).await?;
+        start_flow_control(&core, &backend, &reader, &tasks).await;
         maintain(&core, &tasks);
         Ok(Self {
             address: accept(listener, config.tls, &core, &connections),
@@ -277,6 +278,23 @@ fn accept(
         listener::serve(listener.clone(), tls.clone(), core, stop, all.clone(), None)
     }));
     address
+}
+
+/// Configures flow control from the stored objects, and goes on as these change.
+async fn start_flow_control(
+    core: &Arc<Core>,
+    backend: &Arc<Loopback>,
+    reader: &Arc<CacheReader>,
+    tasks: &TaskTracker,
+) {
+    if !core.settings.inflight.priority_and_fairness {
+        return;
+    }
+    let controller =
+        priority_and_fairness::Controller::new(core.clone(), backend.clone(), reader.clone());
+    controller.start().await;
+    let check = core.health.check("priority-and-fairness", TASK_FIX);
+    tasks.spawn(check.keep_running(core.stop.clone(), move || controller.clone().run()));
 }
 
 /// Starts compaction and the readiness probe.

@@ -1,55 +1,70 @@
 //! A request that waits for another process releases its seats meanwhile.
 //!
 //! A webhook that hangs holds every write that it is asked about for as long as its timeout. Those writes would soon have all
-//! seats, and with them stop writes that the webhook has nothing to do with.
+//! seats of their level, and with them stop requests that the webhook has nothing to do with.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
-use parking_lot::Mutex;
-
-use super::Seat;
+use crate::level::Ticket;
+use crate::request::Flow;
 
 tokio::task_local! {
-    static SEATS: HeldSeats;
+    static SEATS: Seats;
 }
 
-/// The seats of the request that a task works for, in the order in which they were taken.
-#[derive(Clone, Default)]
-pub struct HeldSeats(Arc<Mutex<Vec<Seat>>>);
+/// Permission to run, until dropped.
+#[derive(Clone, Debug)]
+pub struct Seats(Arc<Held>);
 
-impl HeldSeats {
-    /// Those of the running task; empty if it holds none.
-    pub fn current() -> Self {
-        SEATS.try_with(Clone::clone).unwrap_or_default()
+#[derive(Debug)]
+struct Held {
+    ticket: Ticket,
+    /// Those that the request took earlier.
+    outer: Option<Seats>,
+}
+
+impl Seats {
+    pub(crate) fn new(ticket: Ticket, outer: Option<Self>) -> Self {
+        Self(Arc::new(Held { ticket, outer }))
     }
 
-    /// Holds one more while `work` runs, which may release it.
-    pub async fn with<T>(self, seat: Seat, work: impl Future<Output = T>) -> T {
-        self.0.lock().push(seat);
-        let outcome = SEATS.scope(self.clone(), work).await;
-        self.0.lock().pop();
-        outcome
+    pub(crate) fn current() -> Option<Self> {
+        SEATS.try_with(Clone::clone).ok()
+    }
+
+    pub(crate) fn flow(&self) -> Flow {
+        self.0.ticket.flow
+    }
+
+    /// Holds them while `work` runs, which may release them.
+    pub fn hold<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        SEATS.scope(self, work)
     }
 }
 
-/// Releases this request's seats while it waits for another process, and returns once it has acquired them again.
+/// Whether this task works for a request that has been admitted.
+pub fn holds_seats() -> bool {
+    SEATS.try_with(|_| ()).is_ok()
+}
+
+/// Releases this request's seats while it waits for another process, and returns once it has them again.
 pub async fn release_while<T>(wait: impl Future<Output = T>) -> T {
-    let HeldSeats(seats) = HeldSeats::current();
-    let released: Vec<_> = seats
-        .lock()
-        .iter_mut()
-        .enumerate()
-        .filter_map(|(number, seat)| {
-            let outside = seat.outside.clone()?.try_acquire_owned().ok()?;
-            let level = seat.permit.take()?.semaphore().clone();
-            Some((number, level, outside))
-        })
-        .collect();
+    let mut wait = pin!(wait);
+    if let Poll::Ready(outcome) = poll_fn(|cx| Poll::Ready(wait.as_mut().poll(cx))).await {
+        return outcome;
+    }
+    let all = std::iter::successors(Seats::current(), |seats| seats.0.outer.clone());
+    let all: Vec<_> = all.collect();
+    for seats in &all {
+        seats.0.ticket.release();
+    }
     let outcome = wait.await;
-    for (number, level, _outside) in released {
-        // The semaphores are never closed.
-        let permit = level.acquire_owned().await.ok();
-        seats.lock()[number].permit = permit;
+    // Innermost first: only that one can take time, and no other is held meanwhile.
+    for seats in all {
+        seats.0.ticket.resume().await;
     }
     outcome
 }
@@ -57,26 +72,31 @@ pub async fn release_while<T>(wait: impl Future<Output = T>) -> T {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
+    use tokio::sync::oneshot;
 
     use super::*;
-    use crate::PriorityLevel;
+    use crate::WorkerSeats;
 
     #[tokio::test]
     async fn others_run_while_one_waits_outside() {
-        let level = PriorityLevel::new(1, 1);
-        let seat = level.enter().await.expect("the only seat");
-        let work = async {
-            assert!(level.enter().now_or_never().is_none(), "it is taken");
-            let is_free = release_while(async { level.enter().now_or_never().is_some() });
-            assert!(is_free.await, "it is released");
-            assert!(level.enter().now_or_never().is_none(), "it is taken again");
-        };
-        HeldSeats::default().with(seat, work).await;
-        assert!(level.enter().now_or_never().is_some(), "it was given back");
+        let pool = WorkerSeats::new(1, 10);
+        let seats = pool.enter().await.expect("the only seat");
+        assert!(pool.enter().now_or_never().is_none(), "it is taken");
+        assert_eq!(pool.waiting(), 0, "who goes away leaves the queue");
+        let (respond, response) = oneshot::channel();
+        let mut work = Box::pin(seats.hold(release_while(response)));
+        assert!((&mut work).now_or_never().is_none());
+        let other = pool.enter().now_or_never().expect("it is released");
+        respond.send(()).unwrap();
+        assert!((&mut work).now_or_never().is_none(), "it queues again");
+        drop(other);
+        work.await.unwrap();
+        assert!(pool.enter().now_or_never().is_some(), "it was given back");
     }
 
     #[tokio::test]
     async fn a_task_without_seats_releases_nothing() {
-        assert_eq!(release_while(async { 1 }).await, 1);
+        release_while(tokio::task::yield_now()).await;
+        assert!(!holds_seats());
     }
 }

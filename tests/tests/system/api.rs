@@ -9,6 +9,7 @@ mod device_allocation;
 mod input_files;
 mod kube_client;
 mod metadata_owners;
+mod priority_and_fairness;
 mod protobuf_client;
 mod scopes;
 mod security;

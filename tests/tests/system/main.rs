@@ -10,6 +10,7 @@ mod monitoring;
 mod network;
 mod node;
 mod packages;
+mod raw_client;
 mod recovery;
 mod software;
 mod store;

@@ -211,7 +211,9 @@ impl Admission for ResourceQuota {
         let mut plan = CommitPlan::default();
         if !attributes.dry_run {
             let lock = self.hasher.hash_one(&attributes.namespace) as usize % LOCKS;
-            plan.lock = Some(self.locks[lock].clone().lock_owned().await);
+            // Its holder may be waiting for a conversion webhook.
+            let turn = self.locks[lock].clone().lock_owned();
+            plan.lock = Some(flow_control::release_while(turn).await);
         }
         self.catch_up().await?;
         for quota in quotas() {

@@ -43,7 +43,7 @@ pub(crate) async fn proxy(
         Ok(transport) => transport,
         Err(error) => return Ok(refuse(StatusCode::INTERNAL_SERVER_ERROR, error)),
     };
-    let asked = ask(cx, transport, body);
+    let asked = flow_control::release_while(Box::pin(ask(cx, transport, body)));
     let response = match cx.info.is_resource {
         true => asked.await,
         false => timeout(DISCOVERY_TIMEOUT, asked)

@@ -2,7 +2,9 @@
 //! that it never stands before small requests in the line of those that serve everybody.
 //!
 //! The system gives these threads what the others leave over. A request is sent here whole, by a cheap estimate made
-//! before it begins (`handlers::work_estimator`): no verb, plugin or rule needs to know. Small requests pay for none of this.
+//! before it begins (`handlers::work_estimator`) or by what its like has cost ([`costs`]): no verb, plugin or rule needs to know.
+
+mod costs;
 
 use std::cell::Cell;
 use std::future::Future;
@@ -10,19 +12,20 @@ use std::thread::available_parallelism;
 
 use api_machinery::Status;
 use bytes::Bytes;
-use flow_control::{HeldSeats, PriorityLevel};
+use flow_control::WorkerSeats;
 use futures::{Stream, StreamExt};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoints::body::{ByteStream, UNREAD_TIMEOUT};
+use costs::Costs;
 
 /// Heavy requests that run at once, for each processor: some of them wait for the store. Bounds the memory that they
 /// take together.
 const RUNNING_PER_PROCESSOR: usize = 2;
-/// Heavy requests that may wait for a seat.
-const WAITING_LIMIT: usize = 200;
+/// Heavy requests that wait for a webhook, with their objects in memory; one flow gets half.
+const RELEASED_LIMIT: usize = 64;
 /// How much these threads stand back behind others (`nice`): enough that small requests go first, not so much that a lock
 /// held here is held for long.
 const NICENESS: i32 = 5;
@@ -35,7 +38,8 @@ thread_local! {
 pub(crate) struct HeavyWork {
     /// There until it is dropped.
     runtime: Option<Runtime>,
-    level: PriorityLevel,
+    seats: WorkerSeats,
+    pub costs: Costs,
 }
 
 impl HeavyWork {
@@ -55,7 +59,8 @@ impl HeavyWork {
             .build()?;
         Ok(Self {
             runtime: Some(runtime),
-            level: PriorityLevel::new(processors * RUNNING_PER_PROCESSOR, WAITING_LIMIT),
+            seats: WorkerSeats::new(processors * RUNNING_PER_PROCESSOR, RELEASED_LIMIT),
+            costs: Costs::default(),
         })
     }
 
@@ -79,8 +84,8 @@ impl HeavyWork {
         if IS_HEAVY_THREAD.get() {
             return work.await;
         }
-        let seat = self.level.enter().await?;
-        let task = runtime.spawn(HeldSeats::current().with(seat, work));
+        let seats = self.seats.enter().await?;
+        let task = runtime.spawn(seats.hold(work));
         match AbortOnDropHandle::new(task).await {
             Ok(outcome) => outcome,
             Err(error) => match error.try_into_panic() {
@@ -92,7 +97,7 @@ impl HeavyWork {
 
     /// Requests that wait for a seat.
     pub fn waiting(&self) -> usize {
-        self.level.waiting()
+        self.seats.waiting()
     }
 
     /// The same stream, whose pieces are made here, one ahead of what its reader has taken. It breaks off when nobody

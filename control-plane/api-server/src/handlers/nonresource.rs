@@ -58,7 +58,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
             headers: &cx.headers,
             body: body.read().await?,
         };
-        let response = extension.call(request).await?;
+        let response = flow_control::release_while(extension.call(request)).await?;
         return Ok(Response::json(StatusCode::OK, response.to_string()));
     }
     let path = cx.info.path.clone();
@@ -95,6 +95,9 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
             return handler(core, &cx, rest.trim_start_matches('/'));
         }
     }
+    if let Some(table) = path.strip_prefix("/debug/api_priority_and_fairness/") {
+        return flow_control_table(core, &cx, table);
+    }
     let document = core.documents.iter().find(|(own, _)| *own == path);
     let (_, document) = document.ok_or_else(Status::no_such_path)?;
     Ok(Response::json(StatusCode::OK, document().to_string()))
@@ -112,13 +115,25 @@ fn extension<'a>(core: &'a Core, path: &'a str) -> Option<(&'a Arc<dyn Extension
 /// It counts among the user's watches.
 async fn watch(core: &Core, cx: &Context, extension: &dyn Extension) -> Result<Response, Status> {
     let seat = core.flow.stream(&cx.user.name, true)?;
-    let lines = extension.watch().await?.map(move |lines| {
-        let _ends_with_the_stream = &seat;
-        Ok(lines)
-    });
+    let lines = flow_control::release_while(extension.watch())
+        .await?
+        .map(move |lines| {
+            let _ends_with_the_stream = &seat;
+            Ok(lines)
+        });
     let lines = lines.take_until(core.stop.clone().cancelled_owned());
     let body = ResponseBody::Stream(Box::pin(lines));
     Ok(Response::new(StatusCode::OK, JSON, body))
+}
+
+fn flow_control_table(core: &Core, cx: &Context, table: &str) -> Result<Response, Status> {
+    let with_details = auth::query_pairs(&cx.raw_query)
+        .any(|(key, value)| key == "includeRequestDetails" && !value.is_empty());
+    let text = core
+        .flow
+        .dump(table, with_details)
+        .ok_or_else(Status::no_such_path)?;
+    Ok(Response::text(StatusCode::OK, text))
 }
 
 fn index(core: &Core) -> Response {

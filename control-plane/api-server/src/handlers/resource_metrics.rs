@@ -81,7 +81,7 @@ fn not_measured(cx: &Context, resource: &Resource) -> Status {
 
 async fn nodes(scraper: &Scraper, objects: &[Arc<CachedObject>]) -> Vec<Value> {
     let names = objects.iter().map(|node| node.name().to_owned());
-    let known = scraper.of(names.collect()).await;
+    let known = flow_control::release_while(scraper.of(names.collect())).await;
     let shown = objects.iter().filter_map(|node| {
         let usage = known.get(node.name())?.node.as_ref()?;
         let mut item = item(node, usage);
@@ -94,7 +94,7 @@ async fn nodes(scraper: &Scraper, objects: &[Arc<CachedObject>]) -> Vec<Value> {
 async fn pods(scraper: &Scraper, objects: &[Arc<CachedObject>]) -> Vec<Value> {
     let node_of = |pod: &CachedObject| pod.field(NODE_NAME).map(|name| name.into_owned());
     let nodes: BTreeSet<String> = objects.iter().filter_map(|pod| node_of(pod)).collect();
-    let known: ByNode = scraper.of(nodes.into_iter().collect()).await;
+    let known: ByNode = flow_control::release_while(scraper.of(nodes.into_iter().collect())).await;
     let shown = objects.iter().filter_map(|pod| {
         let key = (pod.namespace().to_owned(), pod.name().to_owned());
         let containers = known.get(&node_of(pod)?)?.pods.get(&key)?;

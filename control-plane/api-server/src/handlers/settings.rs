@@ -4,11 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use flow_control::InflightLimits;
 use parking_lot::RwLock;
 
 /// Facts about this server that handlers report.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// How many requests run at once.
+    pub inflight: InflightLimits,
     /// `host:port` under which clients reach this server, for `/api`.
     pub advertise_address: SocketAddr,
     /// Services' addresses of the primary family: network and prefix length.

@@ -1,4 +1,8 @@
 //! How much work a request will be, as far as that shows before it begins.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/request`.
+
+use flow_control::RequestDigest;
 
 use crate::endpoints::Context;
 use crate::endpoints::negotiation::{Accepted, Offered};
@@ -19,6 +23,49 @@ const STEPS_PER_FIELD: usize = 50;
 const STEPS_INTO_THE_PAST: usize = 20;
 /// Documents that describe everything that is served.
 const HEAVY_PATHS: [&str; 2] = ["/openapi/", "/metrics"];
+
+/// What one seat stands for: objects of a list,
+const OBJECTS_PER_SEAT: usize = 100;
+/// bytes of a write,
+const BYTES_PER_SEAT: usize = 100_000;
+/// or watches that it notifies, which share one encoding of the event.
+const WATCHES_PER_SEAT: usize = 100;
+
+/// The seats that a request needs; its priority level caps them.
+pub(crate) fn seats(
+    core: &Core,
+    request: &RequestDigest<'_>,
+    query: &Query,
+    body_bytes: usize,
+) -> usize {
+    let is_scan = match request.verb {
+        "list" | "deletecollection" => true,
+        "watch" => query
+            .send_initial_events
+            .unwrap_or(matches!(query.resource_version.as_str(), "" | "0")),
+        "create" | "update" | "patch" | "delete" => {
+            return 1
+                + body_bytes / BYTES_PER_SEAT
+                + core.flow.watchers(request) / WATCHES_PER_SEAT;
+        }
+        _ => false,
+    };
+    if !is_scan || !request.name.is_empty() {
+        return 1;
+    }
+    let resource = core
+        .registry
+        .resource(request.api_group, request.api_version, request.resource);
+    let stored = resource.and_then(|r| Some(r.source()?.len())).unwrap_or(0);
+    let is_page =
+        query.limit > 0 && query.label_selector.is_empty() && query.field_selector.is_empty();
+    let scanned = if is_page {
+        stored.min(query.limit)
+    } else {
+        stored
+    };
+    scanned.div_ceil(OBJECTS_PER_SEAT)
+}
 
 /// Whether a request belongs to the heavy work. `body_bytes` is the size of its body.
 pub(crate) fn is_heavy(core: &Core, cx: &Context, body_bytes: usize) -> bool {

@@ -106,6 +106,7 @@ impl Cluster {
             encryption_key: None,
             audit: None,
             settings: Settings {
+                inflight: Default::default(),
                 advertise_address: "127.0.0.1:6443".parse().expect("an address"),
                 service_cidr: ([10, 43, 0, 0].into(), 16),
                 service_ranges: Default::default(),

@@ -45,6 +45,10 @@ const MARKS: &[(&str, End)] = &[
         "alpha.kubernetes.io/provided-node-ip",
         By("node/src/node/registration.rs"),
     ),
+    (
+        "apf.kubernetes.io/autoupdate-spec",
+        By("control-plane/flow-control/src/bootstrap.rs"),
+    ),
     ("apiextensions.k8s.io/customresourcedefinitions", NoMark),
     ("apiregistration.k8s.io/apiservices", NoMark),
     ("app.kubernetes.io/created-by", User),

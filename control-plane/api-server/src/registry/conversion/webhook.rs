@@ -57,7 +57,8 @@ impl Converter {
     async fn ask(&self, review: &ConversionReview<'_>) -> Result<Vec<Value>, String> {
         let body = review.request().to_string().into();
         let lost = |why: String| format!("{} failed: {why}", review.name());
-        let reply = self.server.post(body, CALL_TIMEOUT).await;
+        let reply =
+            flow_control::release_while(Box::pin(self.server.post(body, CALL_TIMEOUT))).await;
         let reply = reply.map_err(|error| lost(error.to_string()))?;
         // It may hold as many values as a request.
         let response = parse_json(&reply.body).map_err(|error| lost(error.to_string()))?;

@@ -101,12 +101,10 @@ impl View {
         let failures = progress.borrow().failures;
         self.asked.notify_one();
         let arrives = progress.wait_for(|p| p.changed >= Some(wanted) || p.failures > failures);
-        let outcome = tokio::select! {
-            () = self.ended.cancelled() => None,
-            outcome = arrives => outcome.ok(),
-        };
-        match outcome {
-            Some(progress) if progress.changed >= Some(wanted) => {}
+        let arrives = async { arrives.await.ok().map(|progress| progress.changed) };
+        let outcome = flow_control::release_while(self.ended.run_until_cancelled(arrives)).await;
+        match outcome.flatten() {
+            Some(changed) if changed >= Some(wanted) => {}
             Some(_) => return Err(self.failed()),
             None => return Err(outdated()),
         }

@@ -158,7 +158,8 @@ impl Caches {
             ReadRevision::Any => Ok(()),
             ReadRevision::Newest => self.catch_up().await.map(drop),
             ReadRevision::NotOlderThan(revision) | ReadRevision::At(revision) => {
-                self.wait_for(revision).await
+                // A client may name a revision that will never come.
+                flow_control::release_while(self.wait_for(revision)).await
             }
         }
     }

@@ -48,6 +48,11 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "a bound pod stays bound",
     ),
     (
+        "control-plane/api-server/src/controllers/priority_and_fairness.rs",
+        &["Dangling"],
+        "every API server, at each change of a schema or level",
+    ),
+    (
         "control-plane/api-server/src/handlers/subresources/eviction.rs",
         &["DisruptionTarget"],
         "the pod goes",

@@ -1,7 +1,6 @@
 //! Nobody's request takes the server down or holds up the others: every kind of small request that could become large work,
 //! against one server, with a clock and an eye on its memory.
 
-mod client;
 mod kinds;
 mod measure;
 mod store;
@@ -10,12 +9,13 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use client::Client;
 use http::Method;
 use kinds::{KINDS, Kind};
 use measure::{Memory, Neighbour, limit};
 use tests::{Cluster, eventually_async};
 use tokio::time::timeout;
+
+use crate::raw_client::Client;
 
 /// How long the neighbour is watched without load.
 const UNLOADED: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use serde_json::json;
 use tests::eventually_async;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::client::{Client, NOBODY, Reply, read};
+use crate::raw_client::{Client, NOBODY, Reply, read};
 
 type Request<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
 

@@ -10,7 +10,7 @@ use http::Method;
 use serde_json::json;
 use tests::eventually;
 
-use super::client::{Client, read};
+use crate::raw_client::{Client, read};
 
 /// How long another client may wait.
 const MAX_LATENCY: Duration = Duration::from_millis(100);

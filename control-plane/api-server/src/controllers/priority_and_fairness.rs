@@ -1,0 +1,179 @@
+//! Hands FlowSchemas and priority levels to flow control, writes the schemas' status, and restores the default objects.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/apf_controller.go`, `pkg/registry/flowcontrol/rest`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_client::{Backend, Client, ObjectReader, Verb};
+use api_machinery::{ObjectExt, Status, format_time};
+use flow_control::BORROWING_PERIOD;
+use flow_control::bootstrap::{self, Change};
+use futures::future::join_all;
+use futures::{Stream, StreamExt};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::bootstrap::itself;
+use crate::handlers::Core;
+use crate::registry::conditions;
+
+const GROUP: &str = "flowcontrol.apiserver.k8s.io";
+const LEVELS: &str = "prioritylevelconfigurations";
+const SCHEMAS: &str = "flowschemas";
+/// The field managers of the default objects, and of the status.
+const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
+const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
+/// How often the defaults are restored, and failed writes repeated.
+const RESYNC_PERIOD: Duration = Duration::from_secs(60);
+/// The pause after a round of writes: servers whose caches differ must not fight at full speed.
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// A webhook or a full disk may hold up the first writes, but not the server.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// Changes that are handled as one.
+const BATCH_LIMIT: usize = 1024;
+
+#[derive(Clone)]
+pub(crate) struct Controller {
+    core: Arc<Core>,
+    client: Client,
+    reader: Arc<dyn ObjectReader>,
+}
+
+impl Controller {
+    pub fn new(core: Arc<Core>, backend: Arc<dyn Backend>, reader: Arc<dyn ObjectReader>) -> Self {
+        let client = Client::new(backend, itself());
+        Self {
+            core,
+            client,
+            reader,
+        }
+    }
+
+    /// One round of everything, before the first client is served.
+    pub async fn start(&self) {
+        let writes = async {
+            self.restore_defaults().await;
+            let _ = self.core.caches.catch_up().await;
+            self.write_status().await;
+        };
+        let _ = timeout(START_TIMEOUT, writes).await;
+        self.configure();
+    }
+
+    /// Three loops, so that a write that hangs delays no configuration.
+    pub async fn run(self) {
+        let (Ok(mut for_config), Ok(mut for_status)) = (self.changes(), self.changes()) else {
+            return;
+        };
+        let configure = async {
+            while for_config.next().await.is_some() {
+                self.configure();
+            }
+        };
+        let borrow = async {
+            loop {
+                sleep(BORROWING_PERIOD).await;
+                self.core.flow.update_borrowing();
+            }
+        };
+        let write = async {
+            loop {
+                self.restore_defaults().await;
+                let resync = Instant::now() + RESYNC_PERIOD;
+                while Instant::now() < resync {
+                    let _ = timeout_at(resync, for_status.next()).await;
+                    self.write_status().await;
+                    sleep(WRITE_INTERVAL).await;
+                }
+            }
+        };
+        tokio::select! { () = configure => {}, _ = borrow => {}, _ = write => {} }
+    }
+
+    fn changes(&self) -> Result<impl Stream<Item = ()> + Send + Unpin, Status> {
+        let watch = |plural| self.client.backend().watch(GROUP, plural);
+        let both = futures::stream::select(watch(LEVELS)?, watch(SCHEMAS)?);
+        Ok(both.ready_chunks(BATCH_LIMIT).map(drop).boxed())
+    }
+
+    fn stored(&self, plural: &str) -> Vec<Arc<Value>> {
+        self.reader.list(GROUP, plural, None)
+    }
+
+    fn configure(&self) {
+        let (levels, schemas) = (self.stored(LEVELS), self.stored(SCHEMAS));
+        self.core
+            .flow
+            .configure(&borrowed(&levels), &borrowed(&schemas));
+    }
+
+    async fn restore_defaults(&self) {
+        let mut writes = Vec::new();
+        for (plural, defaults) in [
+            (LEVELS, bootstrap::levels()),
+            (SCHEMAS, bootstrap::schemas()),
+        ] {
+            let path = |object: &Value| format!("{plural}/{}", object.name());
+            for change in bootstrap::changes(defaults, &borrowed(&self.stored(plural))) {
+                let (verb, path, body) = match change {
+                    Change::Create(object) => (Verb::Post, plural.to_owned(), object),
+                    Change::Update(object) => (Verb::Put, path(&object), object),
+                    Change::Delete(object) => {
+                        let unchanged = json!({"resourceVersion": object.resource_version()});
+                        (
+                            Verb::Delete,
+                            path(&object),
+                            json!({"preconditions": unchanged}),
+                        )
+                    }
+                };
+                writes.push(self.write(verb, path, PRODUCER, body));
+            }
+        }
+        join_all(writes).await;
+    }
+
+    async fn write_status(&self) {
+        let (now, mut writes) = (format_time(jiff::Timestamp::now()), Vec::new());
+        for stored in self.stored(SCHEMAS) {
+            let level = stored.text(&["spec", "priorityLevelConfiguration", "name"]);
+            let exists = self.reader.get(GROUP, LEVELS, "", level).is_some();
+            let mut schema = Value::clone(&stored);
+            conditions::set(&mut schema, dangling(level, exists), &now);
+            if schema != *stored {
+                let path = format!("{SCHEMAS}/{}/status", schema.name());
+                writes.push(self.write(Verb::Put, path, CONSUMER, schema));
+            }
+        }
+        join_all(writes).await;
+    }
+
+    /// Every API server makes the same writes; one that comes second has nothing left to do.
+    async fn write(&self, verb: Verb, path: String, manager: &str, body: Value) {
+        let url = format!("/apis/{GROUP}/v1/{path}?fieldManager={manager}");
+        let written = self
+            .client
+            .raw(verb, url, "application/json", body.to_string().into());
+        if let Err(error) = written.await
+            && !matches!(error.code, 404 | 409)
+        {
+            tracing::warn!(path, %error, "failed to write an object of API Priority and Fairness; retrying within a minute");
+        }
+    }
+}
+
+fn borrowed(objects: &[Arc<Value>]) -> Vec<&Value> {
+    objects.iter().map(Arc::as_ref).collect()
+}
+
+fn dangling(level: &str, exists: bool) -> Value {
+    let (status, reason, end) = match exists {
+        true => ("False", "Found", "and it exists"),
+        false => ("True", "NotFound", "but there is no such object"),
+    };
+    let message = format!(
+        "This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}"
+    );
+    json!({"type": "Dangling", "status": status, "reason": reason, "message": message})
+}

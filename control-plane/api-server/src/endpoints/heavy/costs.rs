@@ -1,0 +1,110 @@
+//! Finds the heavy work that no estimate shows, such as a small object under a costly CEL rule.
+//!
+//! Seats do not limit it: a request that holds a thread keeps the next one from even asking for a seat. So processor time is
+//! measured, and after a costly request those of its sort are heavy work, until one cheap request for each millisecond has passed.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use nix::time::ClockId;
+
+/// Processor time without a pause that makes a request costly.
+const COSTLY: Duration = Duration::from_millis(4);
+/// How often a thread reads its processor time at most: that is a system call.
+const READING_INTERVAL: Duration = Duration::from_millis(1);
+/// Sorts that are remembered.
+const SLOTS: u64 = 1 << 10;
+
+thread_local! {
+    /// When this thread last read its processor time, and what it was.
+    static READING: Cell<(Instant, Duration)> = Cell::new((Instant::now(), processor_time()));
+}
+
+/// The low bits of a sort's hash choose a slot. That holds the high bits, and in place of the low ones the cheap requests still due.
+pub(crate) struct Costs(Box<[AtomicU64]>);
+
+impl Default for Costs {
+    fn default() -> Self {
+        Self((0..SLOTS).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl Costs {
+    pub fn is_costly(&self, sort: u64) -> bool {
+        self.due(sort) > 0
+    }
+
+    /// Runs `work`, and remembers what it cost. Updates that race may be lost: the next request corrects that.
+    pub async fn measure<F: Future + Unpin>(&self, sort: u64, mut work: F) -> F::Output {
+        let output = poll_fn(|cx| {
+            let (step, cost) = cost_of(|| work.poll_unpin(cx));
+            if cost >= COSTLY {
+                self.set_due(sort, self.due(sort).max(cost.as_millis() as u64));
+            }
+            step
+        })
+        .await;
+        if let Some(due) = self.due(sort).checked_sub(1) {
+            self.set_due(sort, due);
+        }
+        output
+    }
+
+    fn due(&self, sort: u64) -> u64 {
+        let slot = self.0[(sort % SLOTS) as usize].load(Ordering::Relaxed);
+        if slot / SLOTS == sort / SLOTS {
+            slot % SLOTS
+        } else {
+            0
+        }
+    }
+
+    fn set_due(&self, sort: u64, due: u64) {
+        let slot = sort / SLOTS * SLOTS + due.min(SLOTS - 1);
+        self.0[(sort % SLOTS) as usize].store(slot, Ordering::Relaxed);
+    }
+}
+
+/// The processor time of a step, or zero for a short one. The wall clock alone would also count a busy machine.
+fn cost_of<T>(step: impl FnOnce() -> T) -> (T, Duration) {
+    let (began, (read_at, mut before)) = (Instant::now(), READING.get());
+    if began - read_at > READING_INTERVAL {
+        before = processor_time();
+        READING.set((began, before));
+    }
+    let output = step();
+    match began.elapsed() < COSTLY {
+        true => (output, Duration::ZERO),
+        false => (output, processor_time().saturating_sub(before)),
+    }
+}
+
+fn processor_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID
+        .now()
+        .map_or(Duration::ZERO, Duration::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::{lazy, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_sort_is_costly_until_cheap_requests_have_passed() {
+        let costs = Costs::default();
+        let work = lazy(|_| {
+            let end = processor_time() + COSTLY * 5;
+            while processor_time() < end {}
+        });
+        costs.measure(7, work).await;
+        assert!(costs.is_costly(7) && !costs.is_costly(8) && !costs.is_costly(7 + SLOTS));
+        while costs.is_costly(7) {
+            costs.measure(7, ready(())).await;
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! A [`QueueSet`] with a clock and a lock: requests wait here.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use api_machinery::Status;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::queue_set::{Limits, Phase, QueueSet, Queuing};
+use crate::request::{Flow, Request};
+use crate::stats::Rejection;
+use crate::{Seats, release_while, too_many_requests};
+
+/// How long a request without a deadline waits for a seat.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The queues of the levels that no PriorityLevelConfiguration describes.
+pub(crate) const INTERNAL_QUEUING: Queuing = Queuing {
+    queues: 128,
+    hand_size: 2,
+    length_limit: 100,
+};
+
+#[derive(Debug)]
+pub(crate) struct Level {
+    set: Mutex<QueueSet>,
+    made: Instant,
+}
+
+/// A request's place in a level, in any phase; given up when dropped.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    level: Arc<Level>,
+    id: usize,
+    pub flow: Flow,
+    /// The reason, should it end before it starts.
+    rejection: Rejection,
+}
+
+impl Level {
+    pub fn new(limits: Limits) -> Arc<Self> {
+        let mut set = QueueSet::default();
+        set.set_limits(limits);
+        Arc::new(Self {
+            set: Mutex::new(set),
+            made: Instant::now(),
+        })
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, QueueSet> {
+        let now = self.made.elapsed();
+        let mut set = self.set.lock();
+        set.advance(now);
+        set
+    }
+
+    /// Waits for seats, for a quarter of the time until the deadline.
+    pub async fn enter(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Option<Instant>,
+    ) -> Result<Ticket, Status> {
+        match self.arrive(request)? {
+            (ticket, Phase::Executing) => Ok(ticket),
+            // Boxed: most requests need no room for a timer.
+            (ticket, _) => Box::pin(ticket.wait(deadline)).await,
+        }
+    }
+
+    /// The same for one seat of an internal level.
+    pub async fn enter_as(self: &Arc<Self>, flow: Flow) -> Result<Ticket, Status> {
+        self.enter(
+            Request {
+                flow,
+                seats: 1,
+                ..Request::default()
+            },
+            None,
+        )
+        .await
+    }
+
+    fn arrive(self: &Arc<Self>, request: Request) -> Result<(Ticket, Phase), Status> {
+        let (flow, mut set) = (request.flow, self.lock());
+        let id = set
+            .arrive(request)
+            .map_err(|_| too_many_requests(set.retry_after()))?;
+        let ticket = Ticket {
+            level: self.clone(),
+            id,
+            flow,
+            rejection: Rejection::Cancelled,
+        };
+        Ok((ticket, set.entries[id].phase))
+    }
+}
+
+impl Ticket {
+    async fn wait(mut self, deadline: Option<Instant>) -> Result<Self, Status> {
+        let limit = match deadline {
+            _ if self.flow.is_loopback => Duration::MAX,
+            Some(deadline) => deadline.saturating_duration_since(Instant::now()) / 4,
+            None => QUEUE_TIMEOUT,
+        };
+        let is_seated = tokio::time::timeout(limit, self.seated()).await.is_ok();
+        // Those before it in the queue may have stalled meanwhile.
+        if is_seated && !self.level.lock().is_stalled(self.flow) {
+            return Ok(self);
+        }
+        self.rejection = Rejection::TimeOut;
+        let seconds = self.level.lock().retry_after();
+        Err(too_many_requests(seconds))
+    }
+
+    fn seated(&self) -> impl Future<Output = ()> {
+        poll_fn(|cx| {
+            let entry = &mut self.level.set.lock().entries[self.id];
+            if entry.phase != Phase::Waiting {
+                return Poll::Ready(());
+            }
+            entry.waker = Some(cx.waker().clone());
+            Poll::Pending
+        })
+    }
+
+    pub fn release(&self) {
+        self.level.lock().release(self.id);
+    }
+
+    /// Of a request's concurrent waits only the first to end queues: an entry has one waker.
+    pub async fn resume(&self) {
+        let is_queued = {
+            let mut set = self.level.lock();
+            let before = set.entries[self.id].phase;
+            set.resume(self.id);
+            (before, set.entries[self.id].phase) == (Phase::Released, Phase::Waiting)
+        };
+        if is_queued {
+            self.seated().await;
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.level.lock().finish(self.id, self.rejection);
+    }
+}
+
+/// The seats of a thread pool, which the flows of all priority levels share fairly.
+#[derive(Debug)]
+pub struct WorkerSeats(Arc<Level>);
+
+impl WorkerSeats {
+    /// `released` bounds the requests that wait for another process without their seat.
+    pub fn new(seats: usize, released: usize) -> Self {
+        Self(Level::new(Limits {
+            is_exempt: false,
+            seats,
+            queuing: INTERNAL_QUEUING,
+            released,
+            requeues: true,
+        }))
+    }
+
+    /// The running request's seats, and one of these. It holds none while it waits.
+    ///
+    /// # Errors
+    /// 429 where too many of its flow wait already, or it took too long.
+    pub async fn enter(&self) -> Result<Seats, Status> {
+        let outer = Seats::current();
+        let flow = outer.as_ref().map(Seats::flow).unwrap_or_default();
+        let ticket = release_while(Box::pin(self.0.enter_as(flow))).await?;
+        Ok(Seats::new(ticket, outer))
+    }
+
+    /// How many wait.
+    pub fn waiting(&self) -> usize {
+        self.0.lock().waiting.requests()
+    }
+}

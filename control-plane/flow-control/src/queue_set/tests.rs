@@ -1,0 +1,135 @@
+//! Fairness in simulated time, and the counts under random operations.
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+/// Each flow has the queue of its number.
+fn level(seats: usize) -> QueueSet {
+    let queuing = Queuing {
+        queues: 64,
+        hand_size: 1,
+        length_limit: 50,
+    };
+    let mut set = QueueSet::default();
+    set.set_limits(Limits {
+        seats,
+        queuing,
+        released: 20,
+        ..Limits::default()
+    });
+    set
+}
+
+fn request(hash: u64, seats: usize) -> Request {
+    Request {
+        flow: Flow {
+            hash,
+            is_loopback: false,
+        },
+        seats,
+        ..Request::default()
+    }
+}
+
+/// Flows keep so many requests under way, of so many seats and milliseconds. For each: seat-milliseconds, and the longest wait.
+fn simulate(flows: &[(usize, usize, u64)]) -> Vec<(u64, u128)> {
+    let (mut set, mut results) = (level(8), vec![(0, 0); flows.len()]);
+    for (flow, (count, seats, _)) in flows.iter().enumerate() {
+        for _ in 0..*count {
+            set.arrive(request(flow as u64, *seats)).unwrap();
+        }
+    }
+    while set.now < Duration::from_secs(20) {
+        let ends = set.entries.iter().filter_map(|(id, entry)| {
+            let flow = entry.request.flow.hash as usize;
+            let end = entry.started? + Duration::from_millis(flows[flow].2);
+            Some((end, id, flow, entry.started? - entry.arrived))
+        });
+        let (end, id, flow, waited) = ends.min().expect("something executes");
+        let (_, seats, milliseconds) = flows[flow];
+        results[flow].0 += seats as u64 * milliseconds;
+        results[flow].1 = results[flow].1.max(waited.as_millis());
+        set.advance(end);
+        set.finish(id, Rejection::Cancelled);
+        set.arrive(request(flow as u64, seats)).unwrap();
+        assert!(set.executing.seats <= 8);
+    }
+    results
+}
+
+#[test]
+fn busy_flows_get_equal_seat_time_whatever_they_send() {
+    let results = simulate(&[(50, 1, 5), (10, 1, 5), (20, 1, 100), (20, 4, 20)]);
+    for (used, _) in &results {
+        assert!(used.abs_diff(results[0].0) < used / 10, "{results:?}");
+    }
+}
+
+#[test]
+fn a_light_flow_does_not_wait_for_a_backlog() {
+    let results = simulate(&[(50, 1, 20), (50, 1, 17), (50, 2, 13), (1, 1, 1)]);
+    assert!(results[3].1 <= 40 && results[0].1 > 200, "{results:?}");
+}
+
+#[test]
+fn light_flows_do_not_starve_a_backlog() {
+    let results = simulate(&[&[(20, 4, 10)], &[(1, 1, 10); 30][..]].concat());
+    assert!(results[0].0 > results[1].0 / 2, "{results:?}");
+}
+
+#[test]
+fn only_the_flow_that_floods_or_stalls_is_rejected() {
+    let mut set = level(1);
+    for _ in 0..10 {
+        let id = set.arrive(request(1, 1)).unwrap();
+        set.release(id);
+    }
+    assert_eq!(set.arrive(request(1, 1)), Err(Rejection::ConcurrencyLimit));
+    for _ in 0..51 {
+        set.arrive(request(2, 1)).unwrap();
+    }
+    assert_eq!(set.arrive(request(2, 1)), Err(Rejection::QueueFull));
+    set.arrive(request(3, 1)).unwrap();
+    let mut own = request(2, 1);
+    own.flow.is_loopback = true;
+    set.arrive(own).unwrap();
+}
+
+#[test]
+fn no_seat_is_lost_and_nobody_waits_at_an_idle_level() {
+    for seed in 0..50 {
+        let (mut set, mut random) = (level(4), StdRng::seed_from_u64(seed));
+        let mut below = |limit: usize| random.random_range(0..limit);
+        for _ in 0..500 {
+            set.advance(set.now + Duration::from_micros(below(3000) as u64));
+            let id = set.entries.iter().nth(below(set.entries.len() + 1));
+            match (below(10), id.map(|(id, _)| id)) {
+                (0..3, Some(id)) => set.finish(id, Rejection::Cancelled),
+                (3, Some(id)) => set.release(id),
+                (4, Some(id)) => set.resume(id),
+                (5, _) => {
+                    let mut limits = set.limits;
+                    (limits.seats, limits.queuing.queues) = (below(8), below(5));
+                    limits.requeues = below(2) == 0;
+                    set.set_limits(limits);
+                }
+                _ => _ = set.arrive(request(below(6) as u64, 1 + below(3))),
+            }
+            let mut loads = [Load::default(); 3];
+            for (_, entry) in &set.entries {
+                loads[entry.phase as usize].add(&entry.request);
+            }
+            assert_eq!([set.waiting, set.executing], loads[..2], "seed {seed}");
+            assert!(
+                set.waiting.seats == 0 || set.executing.seats > 0,
+                "seed {seed}"
+            );
+        }
+        while let Some((id, _)) = set.entries.iter().next() {
+            set.finish(id, Rejection::Cancelled);
+        }
+        assert!(set.queues.is_empty() && (0..6).all(|flow| set.released.of(flow) == 0));
+    }
+}

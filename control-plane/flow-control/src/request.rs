@@ -1,0 +1,95 @@
+//! What flow control knows of a request.
+
+use std::hash::{BuildHasher, Hash};
+use std::sync::{Arc, LazyLock};
+
+use foldhash::quality::RandomState;
+
+/// Who asks for what.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestDigest<'a> {
+    pub user: &'a str,
+    pub groups: &'a [String],
+    pub verb: &'a str,
+    pub path: &'a str,
+    pub is_resource: bool,
+    pub is_mutating: bool,
+    /// The caller is in this process, such as the scheduler or a controller.
+    pub is_loopback: bool,
+    pub api_group: &'a str,
+    pub api_version: &'a str,
+    pub resource: &'a str,
+    pub subresource: &'a str,
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
+/// A hash with this process's seed, so that nobody can choose a name that collides with another's.
+pub fn hash(value: impl Hash) -> u64 {
+    static SEED: LazyLock<RandomState> = LazyLock::new(RandomState::default);
+    SEED.hash_one(value)
+}
+
+/// Requests that share a FlowSchema and a distinguisher.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Flow {
+    pub hash: u64,
+    /// The number of its callers' workers bounds it, so no queue is too long for it, and no wait.
+    pub is_loopback: bool,
+}
+
+/// A request as a priority level keeps it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Request {
+    pub flow: Flow,
+    pub schema: Arc<str>,
+    pub seats: usize,
+    pub is_mutating: bool,
+    pub is_watch: bool,
+    pub details: Details,
+}
+
+const DETAILS: usize = 10;
+
+/// What `dump_requests` shows, in one allocation.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Details {
+    text: String,
+    lengths: [usize; DETAILS],
+}
+
+impl Details {
+    pub fn new(distinguisher: &str, request: &RequestDigest<'_>) -> Self {
+        let fields = [
+            distinguisher,
+            request.api_group,
+            request.user,
+            request.verb,
+            request.path,
+            request.namespace,
+            request.name,
+            request.api_version,
+            request.resource,
+            request.subresource,
+        ];
+        Self {
+            text: fields.concat(),
+            lengths: fields.map(str::len),
+        }
+    }
+
+    /// The flow distinguisher, and the columns of `includeRequestDetails`.
+    pub fn columns(&self) -> (String, [String; DETAILS - 2]) {
+        let mut rest = self.text.as_str();
+        let [distinguisher, group, mut columns @ ..] = self.lengths.map(|length| {
+            let field;
+            (field, rest) = rest.split_at(length);
+            field.escape_debug().to_string()
+        });
+        if !group.is_empty() {
+            let [.., version, _, _] = &mut columns;
+            *version = format!("{group}/{version}");
+        }
+        (distinguisher, columns)
+    }
+}

@@ -1,0 +1,121 @@
+//! Counts watches and other streams, which hold no seat while they last: by user, and by what they watch.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/watch_tracker.go`.
+
+use std::sync::Arc;
+
+use api_machinery::Status;
+use parking_lot::Mutex;
+
+use crate::budget::Holdings;
+use crate::{RequestDigest, hash, too_many_requests};
+
+/// Watches that one user has at once: a node's agent has some hundreds, a controller some dozens.
+const WATCHES_PER_USER: usize = 10_000;
+/// Logs, commands in containers, forwarded ports and proxied connections that one user has at once.
+const SESSIONS_PER_USER: usize = 1000;
+
+#[derive(Debug, Default)]
+struct Counts {
+    by_user: Holdings,
+    by_collection: Holdings,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Streams(Arc<Mutex<Counts>>);
+
+/// One stream of a user, counted until dropped.
+#[derive(Debug)]
+pub struct StreamSeat {
+    counts: Arc<Mutex<Counts>>,
+    user: u64,
+    collection: Option<u64>,
+}
+
+impl Streams {
+    pub fn enter(&self, user: &str, is_watch: bool) -> Result<StreamSeat, Status> {
+        let limit = if is_watch {
+            WATCHES_PER_USER
+        } else {
+            SESSIONS_PER_USER
+        };
+        let (user, mut counts) = (hash((user, is_watch)), self.0.lock());
+        if counts.by_user.of(user) >= limit {
+            return Err(too_many_requests(1));
+        }
+        counts.by_user.add(user, 1);
+        Ok(StreamSeat {
+            counts: self.0.clone(),
+            user,
+            collection: None,
+        })
+    }
+
+    pub fn watchers(&self, write: &RequestDigest<'_>) -> usize {
+        let counts = self.0.lock();
+        let count = |namespace| counts.by_collection.of(collection(write, namespace));
+        match write.namespace {
+            "" => count(""),
+            namespace => count("") + count(namespace),
+        }
+    }
+}
+
+fn collection(request: &RequestDigest<'_>, namespace: &str) -> u64 {
+    hash((request.api_group, request.resource, namespace))
+}
+
+impl StreamSeat {
+    /// Counts it among the watches that every write to its collection must notify.
+    pub fn track(&mut self, watch: &RequestDigest<'_>) {
+        self.collection.get_or_insert_with(|| {
+            let key = collection(watch, watch.namespace);
+            self.counts.lock().by_collection.add(key, 1);
+            key
+        });
+    }
+}
+
+impl Drop for StreamSeat {
+    fn drop(&mut self) {
+        let mut counts = self.counts.lock();
+        counts.by_user.remove(self.user, 1);
+        if let Some(key) = self.collection {
+            counts.by_collection.remove(key, 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_user_has_streams_of_their_own() {
+        let streams = Streams::default();
+        let seats = (0..SESSIONS_PER_USER).map(|_| streams.enter("a", false).unwrap());
+        let seats: Vec<_> = seats.collect();
+        assert_eq!(streams.enter("a", false).unwrap_err().code, 429);
+        assert!(streams.enter("a", true).is_ok() && streams.enter("b", false).is_ok());
+        drop(seats);
+        assert!(streams.enter("a", false).is_ok());
+    }
+
+    #[test]
+    fn a_write_counts_the_watches_of_its_namespace_and_of_all() {
+        let streams = Streams::default();
+        let pods = |namespace| RequestDigest {
+            resource: "pods",
+            namespace,
+            ..RequestDigest::default()
+        };
+        let watches = ["", "a", "b"].map(|namespace| {
+            let mut seat = streams.enter("u", true).unwrap();
+            seat.track(&pods(namespace));
+            seat
+        });
+        assert_eq!(["a", "c"].map(|n| streams.watchers(&pods(n))), [2, 1]);
+        drop(watches);
+        assert_eq!(streams.watchers(&pods("a")), 0);
+    }
+}
