@@ -27,6 +27,7 @@ pub mod s3;
 pub mod secrets_encrypt;
 pub mod snapshot;
 pub mod state;
+pub mod store_auth;
 pub mod ui;
 pub mod upgrade;
 pub mod witness;
@@ -429,6 +430,8 @@ pub struct StoreArgs {
     pub advertise_client_urls: Vec<String>,
     #[command(flatten)]
     pub state: state::StateArgs,
+    #[command(flatten)]
+    pub auth: store_auth::StoreAuthArgs,
     #[command(flatten)]
     pub peers: peers::PeerArgs,
     /// TLS certificate for the client URLs.

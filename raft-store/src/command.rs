@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
+use crate::mvcc::auth::{AuthChange, AuthToken};
 use crate::types::FenceKind;
 use crate::*;
 
@@ -30,6 +31,13 @@ pub enum Command {
         /// The member turns it on and off by itself.
         automatic: bool,
     },
+    AuthChange(AuthChange),
+    AuthToken(AuthToken),
+    /// Another command, which this version of the auth rows has authorized.
+    Authorized {
+        version: u64,
+        command: Box<Command>,
+    },
 }
 
 /// The response to a command.
@@ -42,6 +50,7 @@ pub enum Outcome {
     LeaseGrant(LeaseGrantResponse),
     LeaseRevoke(LeaseRevokeResponse),
     Alarm(AlarmResponse),
+    Auth,
 }
 
 /// Who proposed a batch: the member, the run of its process, and the batch's number within it.
@@ -60,6 +69,7 @@ pub struct Batch {
 }
 
 const FORMAT: u8 = 1;
+const AUTHORIZED: u8 = 10;
 
 impl Batch {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -142,6 +152,9 @@ pub fn size_hint(command: &Command) -> usize {
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. }
         | Command::Alarm { .. } => OVERHEAD,
+        Command::AuthChange(change) => OVERHEAD + change.bytes(),
+        Command::AuthToken(token) => OVERHEAD + token.digest.len() + token.claims.len(),
+        Command::Authorized { command, .. } => OVERHEAD + size_hint(command),
     }
 }
 
@@ -183,11 +196,34 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
             out.push(u8::from(*on));
             out.push(u8::from(*automatic));
         }
+        Command::AuthChange(change) => {
+            out.push(8);
+            change.encode(out);
+        }
+        Command::AuthToken(token) => {
+            out.push(9);
+            token.encode(out);
+        }
+        Command::Authorized { version, command } => {
+            out.push(AUTHORIZED);
+            put_u64(out, *version);
+            encode_command(out, command);
+        }
     }
 }
 
 fn decode_command(reader: &mut Reader) -> Result<Command, DecodeError> {
-    Ok(match reader.u8()? {
+    match reader.u8()? {
+        AUTHORIZED => Ok(Command::Authorized {
+            version: reader.u64()?,
+            command: Box::new(decode_plain_command(reader.u8()?, reader)?),
+        }),
+        tag => decode_plain_command(tag, reader),
+    }
+}
+
+fn decode_plain_command(tag: u8, reader: &mut Reader) -> Result<Command, DecodeError> {
+    Ok(match tag {
         1 => Command::Put(decode_put(reader)?),
         2 => Command::DeleteRange(decode_delete(reader)?),
         3 => Command::Txn(decode_txn(reader, 0)?),
@@ -208,6 +244,8 @@ fn decode_command(reader: &mut Reader) -> Result<Command, DecodeError> {
             on: reader.bool()?,
             automatic: reader.bool()?,
         },
+        8 => Command::AuthChange(AuthChange::decode(reader)?),
+        9 => Command::AuthToken(AuthToken::decode(reader)?),
         _ => return Err(DecodeError("unknown command")),
     })
 }

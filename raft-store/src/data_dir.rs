@@ -12,8 +12,10 @@ use rand::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::config::OpenError;
+use crate::mvcc::auth::{AUTH_FORMAT, AuthRows};
+use crate::mvcc::engine::EngineError;
 
-/// The format this program writes.
+/// The format of a store that never had users or roles.
 const FORMAT: u32 = 1;
 const IDENTITY: &str = "store.json";
 const IDENTITY_NEW: &str = "store.json.new";
@@ -207,6 +209,21 @@ impl DataDir {
         Ok(())
     }
 
+    /// Raises the format before the first users or roles are stored.
+    pub fn prepare_for(&self, auth: &AuthRows) -> Result<(), EngineError> {
+        let mut current = self.current.lock();
+        if auth.version > 0 && current.format < AUTH_FORMAT {
+            let next = Identity {
+                format: AUTH_FORMAT,
+                ..*current
+            };
+            write_identity(&self.path, &next)
+                .map_err(|error| EngineError::Io(error.to_string()))?;
+            *current = next;
+        }
+        Ok(())
+    }
+
     /// Makes the directory another member's: with the state in [`DataDir::next_state`], which is durable, and with
     /// the log in [`DataDir::next_log`], likewise. To be called while neither is open; open the directory again
     /// afterwards.
@@ -357,7 +374,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     let identity = decode_identity(&raw).map_err(|found| OpenError::Format {
         path: path.to_owned(),
         found: found.to_string(),
-        supported: FORMAT,
+        supported: AUTH_FORMAT,
     })?;
     Ok(Some(identity))
 }
@@ -380,7 +397,10 @@ pub fn decode_identity(raw: &[u8]) -> Result<Identity, UnsupportedFormat> {
     let value: serde_json::Value =
         serde_json::from_slice(raw).map_err(UnsupportedFormat::NotJson)?;
     let format = value.get("format").and_then(serde_json::Value::as_u64);
-    if format != Some(u64::from(FORMAT)) {
+    if ![FORMAT, AUTH_FORMAT]
+        .map(|known| Some(u64::from(known)))
+        .contains(&format)
+    {
         return Err(format.map_or(UnsupportedFormat::Missing, UnsupportedFormat::Other));
     }
     serde_json::from_value(value).map_err(UnsupportedFormat::Malformed)
@@ -453,10 +473,10 @@ mod tests {
             open(path, Some(9)).unwrap_err(),
             format!("the data directory {shown} belongs to cluster 7, not 9")
         );
-        fs::write(path.join(IDENTITY), r#"{"format":2,"new":"field"}"#).unwrap();
+        fs::write(path.join(IDENTITY), r#"{"format":3,"new":"field"}"#).unwrap();
         assert_eq!(
             open(path, None).unwrap_err(),
-            format!("the data directory {shown} has format 2, this program reads format 1")
+            format!("the data directory {shown} has format 3, this program reads format 2")
         );
         fs::write(path.join("photo.jpg"), "").unwrap();
         assert_eq!(

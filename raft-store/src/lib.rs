@@ -65,6 +65,7 @@ pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};
 pub use metrics::Metrics;
+pub use mvcc::auth::AuthRows;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use restore::{
     Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember,

@@ -7,6 +7,7 @@
 
 pub mod alarm;
 pub mod apply;
+pub mod auth;
 pub mod compact;
 pub mod engine;
 pub mod hash;

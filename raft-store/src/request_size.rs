@@ -17,7 +17,10 @@ pub fn request_size(command: &Command) -> usize {
         Command::Compact { .. }
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. }
+        | Command::AuthChange(_)
+        | Command::AuthToken(_)
         | Command::Alarm { .. } => return 0,
+        Command::Authorized { command, .. } => return request_size(command),
     };
     HEADER + delimited(request)
 }

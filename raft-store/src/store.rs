@@ -5,6 +5,7 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/v3_server.go`.
 
 mod alarms;
+pub(crate) mod auth;
 mod auto_compaction;
 mod bootstrap;
 mod compaction;
@@ -64,6 +65,8 @@ pub struct Store {
     inner: Arc<Inner>,
     /// A low disk does not refuse the writes of this handle.
     uses_reserve: bool,
+    /// The version of the auth rows that has authorized the requests of this handle.
+    auth_version: u64,
 }
 
 struct Inner {
@@ -75,6 +78,7 @@ struct Inner {
     read_index: ReadIndex,
     hub: Arc<Hub>,
     lessor: Arc<Lessor>,
+    tokens: Arc<auth::Tokens>,
     leases: Arc<LeaderLeases>,
     to_leader: ToLeader,
     response_budget: ResponseBudget,
@@ -171,6 +175,7 @@ impl Store {
         // The view is replaced by whoever holds the rows.
         let mut rows = self.inner.rows.lock();
         let view = self.inner.view.load();
+        view.auth.check(self.auth_version)?;
         let known = range::known_range(&mut rows, view.horizon, request)?;
         Ok((view, known))
     }
@@ -193,6 +198,7 @@ impl Store {
             self.check_whole()?;
             let permit = self.acquire_permit(&request).await?;
             let view = self.inner.view.load();
+            view.auth.check(self.auth_version)?;
             let reply = txn::read_only(&view.snapshot, view.horizon, &request)?;
             self.inner.metrics.note_read_only(&reply.responses);
             return Ok((reply, permit));
@@ -278,6 +284,7 @@ impl Store {
             return Err(Error::RequestTooLarge);
         }
         self.check_space(&command).await?;
+        let command = self.with_auth_version(command);
         self.inner.proposals.propose(command).await
     }
 

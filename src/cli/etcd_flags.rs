@@ -125,8 +125,6 @@ const CIPHERS: &str =
 const TLS_VERSIONS: &str = "Both TLS 1.2 and 1.3 are always served.";
 const NO_CORS: &str = "No CORS headers are sent.";
 const ANY_HOST: &str = "Every `Host` is accepted: use TLS.";
-const NO_USERS: &str = "No users and roles: restrict clients by certificates.";
-const OF_USERS: &str = "Only used with user authentication.";
 const NO_PPROF: &str = "There is no Go runtime to profile: see `/metrics`.";
 const ALL_METRICS: &str = "All metrics are always exported.";
 const TO_STDERR: &str =
@@ -229,9 +227,6 @@ pub const ROWS: &[Row] = &[
     refused("tls-max-version", VALUE, &["", "TLS1.3"], TLS_VERSIONS),
     refused("cors", VALUE, &["", "*"], NO_CORS),
     refused("host-whitelist", VALUE, &["", "*"], ANY_HOST),
-    refused("auth-token", VALUE, &["", "simple"], NO_USERS),
-    ignored("auth-token-ttl", VALUE, OF_USERS),
-    ignored("bcrypt-cost", VALUE, OF_USERS),
 
     warned("enable-pprof", BOOL, OFF, NO_PPROF),
     ignored("metrics", VALUE, ALL_METRICS),
@@ -306,11 +301,7 @@ mod tests {
         check("discovery", "https://x", Some(Handling::Refused));
         check("proxy", "off", None);
         check("proxy", "on", Some(Handling::Refused));
-        check(
-            "auth-token",
-            "jwt,sign-method=RS256",
-            Some(Handling::Refused),
-        );
+        check("cors", "https://a.example", Some(Handling::Refused));
         let all = SUITES.join(",");
         check("cipher-suites", "", None);
         check("cipher-suites", &all, None);

@@ -244,7 +244,10 @@ async fn start(
 ) -> Result<Running> {
     let (store, pki, tls) = (opened.store, opened.pki, opened.tls);
     notify_of_reset(args, identified, &store, &tls, lifetime);
-    let front = Front::new(store.clone(), Options::default(), lifetime.shutdown.clone());
+    let mut options = Options::default();
+    // They would lock out Xebec's own commands, and prevent a rollback.
+    options.auth.allows_users = false;
+    let front = Front::new(store.clone(), options, lifetime.shutdown.clone());
     if args.store_client_port != 0 {
         serve_store(args, identified, front.clone(), tls, lifetime).await?;
     }

@@ -28,7 +28,10 @@ impl Certificates {
         for (name, names) in SUBJECTS {
             let key = rcgen::KeyPair::generate()?;
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            let params = rcgen::CertificateParams::new(names)?;
+            let mut params = rcgen::CertificateParams::new(names)?;
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, name);
             let certificate = params.signed_by(&key, &issuer)?;
             write(&format!("{name}.crt"), certificate.pem())?;
             write(&format!("{name}.key"), key.serialize_pem())?;

@@ -77,10 +77,14 @@ impl StoreCluster {
     }
 
     pub fn start(&mut self, at: usize) -> Result<()> {
+        self.start_with(at, self.program.command()?)
+    }
+
+    /// Starts a member with another program.
+    pub fn start_with(&mut self, at: usize, mut command: Command) -> Result<()> {
         let data = self.data(at);
         let member = &mut self.members[at];
         let log = self.directory.path().join(format!("{}.log", member.name));
-        let mut command = self.program.command()?;
         command
             .args(["--name", &member.name])
             .arg(format!("--data-dir={}", data.display()))

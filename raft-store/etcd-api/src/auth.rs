@@ -1,48 +1,61 @@
-//! The Auth service: there are no users and roles. Every call is refused with what restricts clients instead; to say that
-//! authentication is off would let a client with a password believe that it is checked.
+//! etcd's users, roles and tokens.
 //!
-//! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/auth.go`.
+//! `state` holds the rules, purely; `access` applies them to a caller; `service` is the Auth service. The store replicates the rows
+//! and fences requests by their version (ADR 0081).
+//!
+//! Upstream: `vendor/go.etcd.io/etcd/server/v3/auth`.
 
-use tonic::{Request, Response, Status};
-use xebec_proto::etcdserverpb as pb;
-use xebec_proto::etcdserverpb::auth_server::Auth;
+mod access;
+mod credentials;
+mod error;
+mod jwt;
+mod permissions;
+mod service;
+mod state;
 
-use crate::front::Front;
+use std::sync::Arc;
+use std::time::Duration;
 
-/// What every call is answered.
-pub(crate) const UNSUPPORTED: &str = "etcdserver: users and roles are not supported; restrict clients by certificates (--client-cert-auth)";
+pub(crate) use access::AuthCache;
+pub(crate) use credentials::{CommonName, Credentials};
+pub use jwt::{Jwt, JwtError};
+pub(crate) use permissions::Operation;
 
-/// The service: calls, none of which is carried out.
-macro_rules! refused {
-    ($($method:ident: $request:ident => $response:ident),* $(,)?) => {
-        #[tonic::async_trait]
-        impl Auth for Front {
-            $(async fn $method(
-                &self,
-                _: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
-                Err(Status::unimplemented(UNSUPPORTED))
-            })*
-        }
-    };
+/// How a member authenticates; the defaults are etcd's.
+#[derive(Clone, Debug)]
+pub struct AuthOptions {
+    /// Whether a store without users and roles may get some. Those that it has count in any case.
+    pub allows_users: bool,
+    /// `--auth-token`.
+    pub tokens: TokenProvider,
+    /// `--bcrypt-cost`.
+    pub bcrypt_cost: u32,
+    /// The common name of a client's certificate is its user (`--client-cert-auth`).
+    pub common_names: bool,
 }
 
-refused! {
-    auth_enable: AuthEnableRequest => AuthEnableResponse,
-    auth_disable: AuthDisableRequest => AuthDisableResponse,
-    auth_status: AuthStatusRequest => AuthStatusResponse,
-    authenticate: AuthenticateRequest => AuthenticateResponse,
-    user_add: AuthUserAddRequest => AuthUserAddResponse,
-    user_get: AuthUserGetRequest => AuthUserGetResponse,
-    user_list: AuthUserListRequest => AuthUserListResponse,
-    user_delete: AuthUserDeleteRequest => AuthUserDeleteResponse,
-    user_change_password: AuthUserChangePasswordRequest => AuthUserChangePasswordResponse,
-    user_grant_role: AuthUserGrantRoleRequest => AuthUserGrantRoleResponse,
-    user_revoke_role: AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse,
-    role_add: AuthRoleAddRequest => AuthRoleAddResponse,
-    role_get: AuthRoleGetRequest => AuthRoleGetResponse,
-    role_list: AuthRoleListRequest => AuthRoleListResponse,
-    role_delete: AuthRoleDeleteRequest => AuthRoleDeleteResponse,
-    role_grant_permission: AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse,
-    role_revoke_permission: AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse,
+/// What a client gets for its password.
+#[derive(Clone, Debug)]
+pub enum TokenProvider {
+    /// A random text, which a member forgets when it is unused for this long.
+    Simple(Duration),
+    Jwt(Arc<Jwt>),
+    /// Nothing: only certificates authenticate.
+    None,
+}
+
+impl AuthOptions {
+    pub const DEFAULT_BCRYPT_COST: u32 = 10;
+    pub const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
+}
+
+impl Default for AuthOptions {
+    fn default() -> Self {
+        Self {
+            allows_users: true,
+            tokens: TokenProvider::Simple(Self::DEFAULT_TOKEN_TTL),
+            bcrypt_cost: Self::DEFAULT_BCRYPT_COST,
+            common_names: false,
+        }
+    }
 }

@@ -37,6 +37,7 @@ impl Cluster for Front {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
+        self.require_root().await?;
         let request = request.into_inner();
         let added = self
             .store
@@ -53,6 +54,7 @@ impl Cluster for Front {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+        self.require_root().await?;
         let left = self.store.member_remove(request.into_inner().id);
         Ok(Response::new(pb::MemberRemoveResponse {
             members: members(left.await.map_err(status)?),
@@ -64,6 +66,7 @@ impl Cluster for Front {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+        self.require_root().await?;
         let request = request.into_inner();
         let all = self.store.member_update(request.id, request.peer_ur_ls);
         Ok(Response::new(pb::MemberUpdateResponse {
@@ -76,6 +79,7 @@ impl Cluster for Front {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
+        self.require_user().await?;
         let all = self.store.members(request.into_inner().linearizable);
         Ok(Response::new(pb::MemberListResponse {
             members: members(all.await.map_err(status)?),
@@ -87,6 +91,7 @@ impl Cluster for Front {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+        self.require_root().await?;
         let all = self.store.member_promote(request.into_inner().id);
         Ok(Response::new(pb::MemberPromoteResponse {
             members: members(all.await.map_err(status)?),

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use crate::auth::CommonName;
 use crate::keepalive::Keepalive;
 use crate::limits;
 use crate::serve::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, Service};
@@ -40,7 +41,11 @@ const ROUNDS_PER_YIELD: u32 = 16;
 ///
 /// # Errors
 /// The connection broke.
-pub(crate) async fn serve<IO>(io: IO, service: Arc<Service>) -> io::Result<()>
+pub(crate) async fn serve<IO>(
+    io: IO,
+    service: Arc<Service>,
+    name: Option<CommonName>,
+) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
@@ -69,18 +74,18 @@ where
         }
         for round in 0.. {
             // First all that has arrived …
-            let arrived =
-                poll_requests(
-                    cx,
-                    &mut connection,
-                    |request, respond| match unary::Method::of(&request, service.offer) {
-                        Some(method) => {
-                            let (service, unread) = (service.clone(), unread.clone());
-                            calls.push(unary::respond(service, unread, method, request, respond));
-                        }
-                        None => service.hand_on(request, respond),
-                    },
-                )?;
+            let arrived = poll_requests(cx, &mut connection, |mut request, respond| {
+                let Some(method) = unary::Method::of(&request, service.offer) else {
+                    if let Some(name) = &name {
+                        request.extensions_mut().insert(name.clone());
+                    }
+                    return service.hand_on(request, respond);
+                };
+                let (service, unread, name) = (service.clone(), unread.clone(), name.clone());
+                calls.push(unary::respond(
+                    service, unread, name, method, request, respond,
+                ));
+            })?;
             let Some(mut news) = arrived else {
                 return Poll::Ready(Ok(()));
             };

@@ -20,6 +20,7 @@ use xebec_proto::grpc_health_v1::health_server::HealthServer;
 use xebec_proto::v3electionpb::election_server::ElectionServer;
 use xebec_proto::v3lockpb::lock_server::LockServer;
 
+use crate::auth::Credentials;
 use crate::front::{Front, no_leader, not_for_learners, requires_leader};
 use crate::methods::{self, Kind, METHODS};
 use crate::metrics::Metrics;
@@ -31,15 +32,6 @@ use crate::splice::WatchServer;
 #[derive(Clone)]
 pub(crate) struct Dispatch {
     front: Front,
-    kv: pb::kv_server::KvServer<Front>,
-    watch: WatchServer,
-    lease: pb::lease_server::LeaseServer<Front>,
-    cluster: pb::cluster_server::ClusterServer<Front>,
-    maintenance: pb::maintenance_server::MaintenanceServer<Front>,
-    auth: pb::auth_server::AuthServer<Front>,
-    lock: LockServer<Front>,
-    election: ElectionServer<Front>,
-    health: HealthServer<Front>,
     http: axum::Router,
     offer: Endpoints,
 }
@@ -48,23 +40,9 @@ type Reply = Response<Outgoing>;
 
 impl Dispatch {
     pub fn new(front: &Front, offer: Endpoints) -> Self {
-        let limit = front.max_message_bytes();
-        let front = front.clone();
         Self {
-            kv: pb::kv_server::KvServer::new(front.clone())
-                .max_decoding_message_size(limit)
-                .max_encoding_message_size(usize::MAX),
-            watch: WatchServer::new(front.clone()),
-            lease: pb::lease_server::LeaseServer::new(front.clone())
-                .max_encoding_message_size(usize::MAX),
-            cluster: pb::cluster_server::ClusterServer::new(front.clone()),
-            maintenance: pb::maintenance_server::MaintenanceServer::new(front.clone()),
-            auth: pb::auth_server::AuthServer::new(front.clone()),
-            lock: LockServer::new(front.clone()),
-            election: ElectionServer::new(front.clone()),
-            health: HealthServer::new(front.clone()),
-            http: crate::health::routes(&front, offer),
-            front,
+            front: front.clone(),
+            http: crate::health::routes(front, offer),
             offer,
         }
     }
@@ -150,16 +128,26 @@ impl Dispatch {
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
+        let credentials =
+            Credentials::of_grpc(request.headers(), request.extensions().get().cloned());
+        let front = self.front.for_caller(credentials);
         match service {
-            "etcdserverpb.KV" => self.kv.clone().call(request),
-            "etcdserverpb.Watch" => self.watch.clone().call(request),
-            "etcdserverpb.Lease" => self.lease.clone().call(request),
-            "etcdserverpb.Cluster" => self.cluster.clone().call(request),
-            "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
-            "etcdserverpb.Auth" => self.auth.clone().call(request),
-            "v3lockpb.Lock" => self.lock.clone().call(request),
-            "v3electionpb.Election" => self.election.clone().call(request),
-            "grpc.health.v1.Health" => self.health.clone().call(request),
+            "etcdserverpb.KV" => pb::kv_server::KvServer::new(front)
+                .max_decoding_message_size(self.front.max_message_bytes())
+                .max_encoding_message_size(usize::MAX)
+                .call(request),
+            "etcdserverpb.Watch" => WatchServer::new(front).call(request),
+            "etcdserverpb.Lease" => pb::lease_server::LeaseServer::new(front)
+                .max_encoding_message_size(usize::MAX)
+                .call(request),
+            "etcdserverpb.Cluster" => pb::cluster_server::ClusterServer::new(front).call(request),
+            "etcdserverpb.Maintenance" => {
+                pb::maintenance_server::MaintenanceServer::new(front).call(request)
+            }
+            "etcdserverpb.Auth" => pb::auth_server::AuthServer::new(front).call(request),
+            "v3lockpb.Lock" => LockServer::new(front).call(request),
+            "v3electionpb.Election" => ElectionServer::new(front).call(request),
+            "grpc.health.v1.Health" => HealthServer::new(front).call(request),
             service => unreachable!("{service} is in the table of methods and not served"),
         }
     }

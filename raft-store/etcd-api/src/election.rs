@@ -16,7 +16,7 @@ use xebec_proto::v3electionpb::election_server::Election;
 
 use crate::convert::key_value;
 use crate::front::Front;
-use crate::queue::{LeaveOnDrop, created_at, prefix_of, status};
+use crate::queue::{LeaveOnDrop, created_at, prefix_of, status, without_code};
 
 /// Leaders that wait for an observer to read.
 const OBSERVED: usize = 16;
@@ -41,7 +41,7 @@ impl Front {
             success: vec![write],
             ..Default::default()
         };
-        let reply = self.store.txn(request).await.map_err(status)?;
+        let (reply, _) = self.run_txn(request).await.map_err(without_code)?;
         Ok((reply.succeeded, reply.revision))
     }
 

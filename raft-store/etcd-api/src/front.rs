@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use xebec_proto::etcdserverpb as pb;
 
+use crate::auth::{AuthCache, AuthOptions, Credentials};
 use crate::limits;
 use crate::metrics::Metrics;
 
@@ -38,6 +39,7 @@ pub struct Options {
     pub watch_progress_notify_interval: Duration,
     /// The quota that `Status` reports, bytes (`--quota-backend-bytes`).
     pub quota_bytes: i64,
+    pub auth: AuthOptions,
 }
 
 impl Default for Options {
@@ -50,6 +52,7 @@ impl Default for Options {
             election_timeout: raft_store::limits::ELECTION_TIMEOUT,
             watch_progress_notify_interval: Duration::from_secs(600),
             quota_bytes: 2 * 1024 * 1024 * 1024,
+            auth: AuthOptions::default(),
         }
     }
 }
@@ -62,6 +65,9 @@ pub struct Front {
     pub(crate) member_id: u64,
     pub(crate) options: Arc<Options>,
     pub(crate) metrics: Metrics,
+    pub(crate) auth: Arc<AuthCache>,
+    /// Those of the call that this copy serves.
+    pub(crate) credentials: Option<Credentials>,
     /// Permits for watchers.
     pub(crate) watchers: Arc<Semaphore>,
     /// Ends the streams that would go on forever.
@@ -76,10 +82,20 @@ impl Front {
             metrics: Metrics::new(&store),
             watchers: Arc::new(Semaphore::new(options.max_watchers)),
             store,
+            auth: Arc::default(),
+            credentials: None,
             cluster_id: status.cluster_id,
             member_id: status.member_id,
             options: Arc::new(options),
             shutdown,
+        }
+    }
+
+    /// A copy that serves one call.
+    pub(crate) fn for_caller(&self, credentials: Option<Credentials>) -> Self {
+        Self {
+            credentials,
+            ..self.clone()
         }
     }
 

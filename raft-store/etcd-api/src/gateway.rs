@@ -13,7 +13,7 @@ use axum::extract::rejection::BytesRejection;
 use axum::routing::{MethodRouter, post};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -26,6 +26,7 @@ use xebec_proto::etcdserverpb::maintenance_server::Maintenance;
 use xebec_proto::v3electionpb::election_server::Election;
 use xebec_proto::v3lockpb::lock_server::Lock;
 
+use crate::auth::Credentials;
 use crate::front::{Front, no_leader, not_for_learners};
 use crate::health::{json, text};
 
@@ -161,7 +162,8 @@ where
     F: Fn(Front, Request<Q>) -> Answered + Clone + Send + Sync + 'static,
     Answered: Future<Output = Result<tonic::Response<A>, Status>> + Send,
 {
-    let handler = async move |State(front): State<Front>, body: Received| {
+    let handler = async move |State(front): State<Front>, headers: HeaderMap, body: Received| {
+        let front = front.for_caller(Credentials::of_gateway(&headers));
         let request = match parse::<Q>(body) {
             Ok(requests) => requests.into_iter().next().unwrap_or_default(),
             Err(status) => return refuse(&status),
@@ -185,7 +187,8 @@ where
     Answered: Future<Output = Result<S, Status>> + Send,
     S: Stream<Item = Result<A, Status>> + Send + Unpin + 'static,
 {
-    let handler = async move |State(front): State<Front>, body: Received| {
+    let handler = async move |State(front): State<Front>, headers: HeaderMap, body: Received| {
+        let front = front.for_caller(Credentials::of_gateway(&headers));
         let responses = match parse_stream::<Q>(body) {
             Ok(requests) => call(front, requests).await,
             Err(status) => return refuse(&status),

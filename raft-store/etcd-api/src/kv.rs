@@ -2,14 +2,56 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/key.go`.
 
-use raft_store::ResponsePermit;
+use raft_store::{self as store, ResponsePermit, Store};
 use tonic::{Request, Response, Status};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::kv_server::Kv;
 
 use crate::convert::{delete_request, put_request, range_request, txn_request};
-use crate::error::status;
 use crate::front::{Front, not_for_learners};
+
+/// The store's calls, as the caller.
+impl Front {
+    pub(crate) async fn read_keys(
+        &self,
+        request: store::RangeRequest,
+    ) -> Result<store::RangeResponse, Status> {
+        let run = |store: Store, request| async move { store.range(request).await };
+        Ok(self
+            .authorized(request, |access, r| access.read(r), run)
+            .await?)
+    }
+
+    pub(crate) async fn put_key(
+        &self,
+        request: store::PutRequest,
+    ) -> Result<store::PutResponse, Status> {
+        let run = |store: Store, request| async move { store.put(request).await };
+        Ok(self
+            .authorized(request, |access, r| access.put(r), run)
+            .await?)
+    }
+
+    pub(crate) async fn delete_keys(
+        &self,
+        request: store::DeleteRangeRequest,
+    ) -> Result<store::DeleteRangeResponse, Status> {
+        let run = |store: Store, request| async move { store.delete_range(request).await };
+        Ok(self
+            .authorized(request, |access, r| access.delete(r), run)
+            .await?)
+    }
+
+    pub(crate) async fn run_txn(
+        &self,
+        request: store::TxnRequest,
+    ) -> Result<(store::TxnResponse, ResponsePermit), Status> {
+        let run = |store: Store, request| async move { store.txn_with_permit(request).await };
+        Ok(self
+            .authorized(request, |access, r| access.txn(r), run)
+            .await?)
+    }
+}
 
 impl Front {
     /// A learner reads only its own state.
@@ -25,24 +67,24 @@ impl Front {
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
         self.check_learner(&request)?;
-        let response = self.store.range(range_request(request)?).await;
-        Ok(self.range_response(response.map_err(status)?))
+        let response = self.read_keys(range_request(request)?).await;
+        Ok(self.range_response(response?))
     }
 
     pub(crate) async fn handle_put(
         &self,
         request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
-        let response = self.store.put(put_request(request)?).await;
-        Ok(self.put_response(response.map_err(status)?))
+        let response = self.put_key(put_request(request)?).await;
+        Ok(self.put_response(response?))
     }
 
     pub(crate) async fn handle_delete(
         &self,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Status> {
-        let response = self.store.delete_range(delete_request(request)?).await;
-        Ok(self.delete_response(response.map_err(status)?))
+        let response = self.delete_keys(delete_request(request)?).await;
+        Ok(self.delete_response(response?))
     }
 
     /// The response, with the permit that it holds until it is sent.
@@ -50,8 +92,7 @@ impl Front {
         &self,
         request: pb::TxnRequest,
     ) -> Result<(pb::TxnResponse, ResponsePermit), Status> {
-        let response = self.store.txn_with_permit(txn_request(request)?).await;
-        let (response, permit) = response.map_err(status)?;
+        let (response, permit) = self.run_txn(txn_request(request)?).await?;
         Ok((self.txn_response(response), permit))
     }
 }
@@ -98,11 +139,10 @@ impl Kv for Front {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let request = request.into_inner();
-        let response = self
-            .store
-            .compact(request.revision, request.physical)
-            .await
-            .map_err(status)?;
+        let run = |store: Store, ()| async move {
+            store.compact(request.revision, request.physical).await
+        };
+        let response = self.authorized((), |access, ()| access.root(), run).await?;
         Ok(Response::new(pb::CompactionResponse {
             header: self.header(response.revision),
         }))

@@ -5,16 +5,25 @@
 use std::pin::Pin;
 
 use futures::{Stream, StreamExt};
-use raft_store as store;
+use raft_store::{self as store, Store};
 use tonic::{Request, Response, Status, Streaming};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::lease_server::Lease;
 
+use crate::auth::Operation;
 use crate::error::status;
 use crate::front::Front;
 use crate::until::until;
 
 impl Front {
+    pub(crate) async fn grant_lease(
+        &self,
+        request: store::LeaseGrantRequest,
+    ) -> Result<store::LeaseGrantResponse, Status> {
+        let run = |store: Store, request| async move { store.lease_grant(request).await };
+        Ok(self.authorized(request, |_, _| Ok(()), run).await?)
+    }
+
     /// Renews the leases of one stream, in the order in which they are asked for.
     pub(crate) fn keep_alive_stream<S>(
         &self,
@@ -27,9 +36,13 @@ impl Front {
         let responses = requests.then(move |request| {
             let front = front.clone();
             async move {
+                let id = request?.id;
+                front
+                    .authorize(|access| access.lease(Operation::Write, id))
+                    .await?;
                 // Taken before the renewal: a lease that ends later ends at a later revision.
                 let header = front.current_header();
-                let response = front.store.lease_keep_alive(request?.id).await;
+                let response = front.store.lease_keep_alive(id).await;
                 let response = response.map_err(status)?;
                 Ok(pb::LeaseKeepAliveResponse {
                     header,
@@ -53,7 +66,7 @@ impl Lease for Front {
             id: request.id,
             ttl: request.ttl,
         };
-        let response = self.store.lease_grant(request).await.map_err(status)?;
+        let response = self.grant_lease(request).await?;
         Ok(Response::new(pb::LeaseGrantResponse {
             header: self.header(response.revision),
             id: response.id,
@@ -66,11 +79,15 @@ impl Lease for Front {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let response = self
-            .store
-            .lease_revoke(request.into_inner().id)
-            .await
-            .map_err(status)?;
+        // The keys that it has by now decide who may revoke it.
+        self.store.read_index().await.map_err(status)?;
+        let run = |store: Store, id| async move { store.lease_revoke(id).await };
+        let revoked = self.authorized(
+            request.into_inner().id,
+            |access, id| access.lease(Operation::Write, *id),
+            run,
+        );
+        let response = revoked.await?;
         Ok(Response::new(pb::LeaseRevokeResponse {
             header: self.header(response.revision),
         }))
@@ -97,6 +114,8 @@ impl Lease for Front {
             .lease_time_to_live(request.id, request.keys)
             .await
             .map_err(status)?;
+        self.authorize(|access| access.keys(Operation::Read, &response.keys))
+            .await?;
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header: self.header(response.revision),
             id: response.id,
@@ -111,6 +130,13 @@ impl Lease for Front {
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let response = self.store.lease_leases().await.map_err(status)?;
+        self.authorize(|access| {
+            response
+                .ids
+                .iter()
+                .try_for_each(|id| access.lease(Operation::Read, *id))
+        })
+        .await?;
         let leases = response
             .ids
             .into_iter()

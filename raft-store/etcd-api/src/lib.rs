@@ -1,7 +1,7 @@
 //! etcd's v3 API in front of the embedded store, so that etcd's clients and tools find what they expect: gRPC, and on the
 //! same port HTTP with the JSON gateway, health and metrics.
 //!
-//! Translation only: every rule of the data model is in `raft-store`. One file per service.
+//! Every rule of the data model is in `raft-store`; those of users and roles are in `auth`. One file per service.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc`.
 
@@ -51,6 +51,7 @@ mod watch;
 mod watch_test;
 mod watcher;
 
+pub use auth::{AuthOptions, Jwt, JwtError, TokenProvider};
 pub use front::{Front, Options};
 pub use serve::ServeError;
 pub use tls::{TlsError, TlsFiles};

@@ -32,6 +32,10 @@ impl Maintenance for Front {
             .ok()
             .and_then(store::AlarmKind::from_number);
         let action = AlarmAction::try_from(request.action);
+        match action {
+            Ok(AlarmAction::Get) => self.require_user().await?,
+            _ => self.require_root().await?,
+        }
         let response = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 let mut all = self.store.alarms().await.map_err(status)?;
@@ -70,6 +74,7 @@ impl Maintenance for Front {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
+        self.require_user().await?;
         let status = self.store.status();
         let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let mut errors = Vec::new();
@@ -101,6 +106,7 @@ impl Maintenance for Front {
         &self,
         _: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
+        self.require_root().await?;
         tracing::info!("ignored a defragment request: this store needs no defragmentation");
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
@@ -109,6 +115,7 @@ impl Maintenance for Front {
         &self,
         _: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
+        self.require_root().await?;
         let response = self.store.hash_kv(0).await.map_err(status)?;
         Ok(Response::new(pb::HashResponse {
             header: self.header(response.revision),
@@ -120,6 +127,7 @@ impl Maintenance for Front {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
+        self.require_root().await?;
         let response = self.store.hash_kv(request.into_inner().revision).await;
         let response = response.map_err(status)?;
         let compact_revision = match response.compact_revision {
@@ -141,6 +149,7 @@ impl Maintenance for Front {
         &self,
         _: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
+        self.require_root().await?;
         let snapshot = self.store.snapshot().await.map_err(status)?;
         tracing::info!(bytes = snapshot.size, "sending a snapshot to a client");
         // As etcd counts: without the checksum, which is the last part.
@@ -167,6 +176,7 @@ impl Maintenance for Front {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
+        self.require_root().await?;
         let moved = self.store.move_leader(request.into_inner().target_id);
         moved.await.map_err(status)?;
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
@@ -177,6 +187,7 @@ impl Maintenance for Front {
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
         use pb::downgrade_request::DowngradeAction;
+        self.require_root().await?;
         let request = request.into_inner();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {

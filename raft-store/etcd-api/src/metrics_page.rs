@@ -65,6 +65,11 @@ fn raft(page: &mut Page, front: &Front) {
             status.raft_applied_index,
         ),
         (
+            "etcd_debugging_auth_revision",
+            "Revision of the users and roles",
+            front.auth_revision(),
+        ),
+        (
             "etcd_server_proposals_pending",
             "Pending proposals of this member",
             front.store.proposals_pending() as u64,

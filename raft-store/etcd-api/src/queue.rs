@@ -20,11 +20,15 @@ pub(crate) struct Ticket {
 }
 
 /// As etcd's own client inside it loses the code of an error, and keeps its words.
-pub(crate) fn status(error: store::Error) -> Status {
-    match error.code() {
-        store::Code::Unavailable => crate::error::status(error),
-        _ => Status::unknown(error.to_string()),
+pub(crate) fn without_code(status: Status) -> Status {
+    match status.code() {
+        tonic::Code::Unavailable => status,
+        _ => Status::unknown(status.message()),
     }
+}
+
+pub(crate) fn status(error: store::Error) -> Status {
+    without_code(crate::error::status(error))
 }
 
 /// Seconds that a lease lives which nobody named, as in etcd's clients.
@@ -40,7 +44,7 @@ impl Front {
             id: 0,
             ttl: SESSION_TTL_SECONDS,
         };
-        let granted = self.store.lease_grant(request).await.map_err(status)?;
+        let granted = self.grant_lease(request).await.map_err(without_code)?;
         Ok(granted.id)
     }
 
@@ -63,16 +67,15 @@ impl Front {
             range: KeyRange::single(key.clone()),
             ..Default::default()
         };
-        let response = self
-            .store
-            .txn(store::TxnRequest {
+        let (response, _) = self
+            .run_txn(store::TxnRequest {
                 compare: vec![created_at(&key, 0)],
                 success: vec![RequestOp::Put(put)],
                 failure: vec![RequestOp::Range(get)],
                 fence: None,
             })
             .await
-            .map_err(status)?;
+            .map_err(without_code)?;
         let found = match response.responses.into_iter().next() {
             Some(ResponseOp::Range(found)) => found.kvs.into_iter().next(),
             _ => None,
@@ -102,7 +105,7 @@ impl Front {
             max_create_revision: revision - 1,
             ..Default::default()
         };
-        let response = self.store.range(request).await.map_err(status)?;
+        let response = self.read_keys(request).await.map_err(without_code)?;
         Ok((response.kvs.into_iter().next(), response.revision))
     }
 
@@ -135,7 +138,7 @@ impl Front {
             sort_order: store::SortOrder::Ascend,
             ..Default::default()
         };
-        let response = self.store.range(request).await.map_err(status)?;
+        let response = self.read_keys(request).await.map_err(without_code)?;
         Ok((response.kvs.into_iter().next(), response.revision))
     }
 
@@ -145,7 +148,7 @@ impl Front {
             range: KeyRange::single(key),
             prev_kv: false,
         };
-        let response = self.store.delete_range(request).await.map_err(status)?;
+        let response = self.delete_keys(request).await.map_err(without_code)?;
         Ok(response.revision)
     }
 }
@@ -182,8 +185,13 @@ pub(crate) struct LeaveOnDrop {
 impl Drop for LeaveOnDrop {
     fn drop(&mut self) {
         if let Some(key) = self.key.take() {
-            let front = self.front.clone();
-            tokio::spawn(async move { front.leave(key).await });
+            // Not as the caller, whose token may have expired during the wait.
+            let store = self.front.store.clone();
+            let request = store::DeleteRangeRequest {
+                range: KeyRange::single(key),
+                prev_kv: false,
+            };
+            tokio::spawn(async move { store.delete_range(request).await });
         }
     }
 }

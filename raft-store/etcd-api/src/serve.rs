@@ -27,6 +27,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::auth::CommonName;
 use crate::authority::Rewritten;
 use crate::connection;
 use crate::dispatch::Dispatch;
@@ -187,16 +188,20 @@ pub(crate) async fn serve_one(stream: TcpStream, service: Arc<Service>) {
     // A connection without it only responds later.
     let _ = stream.set_nodelay(true);
     let Some(acceptor) = service.acceptor.clone() else {
-        return exchange(stream, service).await;
+        return exchange(stream, service, None).await;
     };
     match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => exchange(stream, service).await,
+        Ok(Ok(stream)) => {
+            let names_users = service.front.options.auth.common_names;
+            let name = CommonName::of(stream.get_ref().1).filter(|_| names_users);
+            exchange(stream, service, name).await;
+        }
         Ok(Err(error)) => tracing::debug!(%error, "a client's TLS handshake failed"),
         Err(_) => tracing::debug!("a client did not complete its TLS handshake"),
     }
 }
 
-async fn exchange<S>(stream: S, service: Arc<Service>)
+async fn exchange<S>(stream: S, service: Arc<Service>, name: Option<CommonName>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -206,7 +211,7 @@ where
         () = service.front.shutdown.cancelled() => return,
     };
     let ended = match speaks_http2 {
-        Ok(Ok(true)) => connection::serve(stream, service).await,
+        Ok(Ok(true)) => connection::serve(stream, service, name).await,
         Ok(Ok(false)) => elsewhere(stream, service).await,
         Ok(Err(error)) => Err(error),
         Err(silent) => Err(silent.into()),

@@ -19,9 +19,9 @@ use tonic::{Code, Status};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::request_op::Request as Op;
 
+use crate::auth::{CommonName, Credentials};
 use crate::convert::range_request;
 use crate::dispatch::Call;
-use crate::error::status;
 use crate::framing::{FRAME_HEADER, Framing};
 use crate::front::{Front, no_leader, not_for_learners, requires_leader};
 use crate::limits;
@@ -104,11 +104,14 @@ impl From<Body> for Reply {
 pub(crate) async fn respond(
     service: Arc<Service>,
     unread: Arc<Semaphore>,
+    name: Option<CommonName>,
     method: Method,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) {
-    let front = &service.front;
+    let credentials = Credentials::of_grpc(request.headers(), name);
+    let own = credentials.map(|credentials| service.front.for_caller(Some(credentials)));
+    let front = own.as_ref().unwrap_or(&service.front);
     front.metrics.started(method.number);
     let mut counted = Call::new(method.number, front.metrics.clone());
     let (head, mut body) = request.into_parts();
@@ -121,7 +124,7 @@ pub(crate) async fn respond(
         match message(&mut body, front).await {
             Ok(raw) => {
                 // The connection's other calls run in the same task: a panic must not end them.
-                let called = AssertUnwindSafe(call(&service, unread, method.kind, raw));
+                let called = AssertUnwindSafe(call(&service, front, unread, method.kind, raw));
                 called
                     .catch_unwind()
                     .await
@@ -212,11 +215,11 @@ async fn message(body: &mut RecvStream, front: &Front) -> Result<Bytes, Refused>
 
 async fn call(
     service: &Service,
+    front: &Front,
     unread: Arc<Semaphore>,
     kind: Kind,
     raw: Bytes,
 ) -> Result<Reply, Status> {
-    let front = &service.front;
     match kind {
         Kind::Range => {
             let ticket = match unread.clone().try_acquire_owned() {
@@ -224,7 +227,7 @@ async fn call(
                 // Never closed: the connection's own calls hold it.
                 Err(_) => Box::pin(unread.acquire_owned()).await.ok(),
             };
-            let reply = range(service, decode(raw)?).await?;
+            let reply = range(service, front, decode(raw)?).await?;
             Ok(Reply {
                 _slot: ticket,
                 ..reply
@@ -232,12 +235,11 @@ async fn call(
         }
         Kind::Put => Ok(encode(&front.handle_put(decode(raw)?).await?)?.into()),
         Kind::DeleteRange => Ok(encode(&front.handle_delete(decode(raw)?).await?)?.into()),
-        Kind::Txn => txn(service, decode(raw)?).await,
+        Kind::Txn => txn(service, front, decode(raw)?).await,
     }
 }
 
-async fn txn(service: &Service, request: pb::TxnRequest) -> Result<Reply, Status> {
-    let front = &service.front;
+async fn txn(service: &Service, front: &Front, request: pb::TxnRequest) -> Result<Reply, Status> {
     if reads_ranges(&request) {
         let front = front.clone();
         let reply = async move { with_permit(front.handle_txn(request).await?) };
@@ -277,17 +279,29 @@ fn panicked() -> Status {
 }
 
 /// What may take long is read on the other threads: other calls of the connection need not wait for it.
-async fn range(service: &Service, request: pb::RangeRequest) -> Result<Reply, Status> {
-    let front = &service.front;
+async fn range(
+    service: &Service,
+    front: &Front,
+    request: pb::RangeRequest,
+) -> Result<Reply, Status> {
     front.check_learner(&request)?;
     let asked = range_request(request.clone())?;
-    let short = front.store.short_range(&asked).await;
-    if let Some(reply) = short.map_err(status)? {
+    let short = front.authorized(
+        asked.clone(),
+        |access, asked| access.read(asked),
+        |store, asked| async move { store.short_range(&asked).await },
+    );
+    if let Some(reply) = short.await? {
         return Ok(encode(&front.range_response(reply))?.into());
     }
     let front = front.clone();
     let reply = async move {
-        if let Some(long) = front.store.long_range(&asked).await.map_err(status)? {
+        let long = front.authorized(
+            asked,
+            |access, asked| access.read(asked),
+            |store, asked| async move { store.long_range(&asked).await },
+        );
+        if let Some(long) = long.await? {
             let header = front.header(long.revision());
             let pieces = long_range::respond(long, header).await?;
             return Ok(Body::Long(pieces).into());

@@ -14,10 +14,11 @@ use tonic::Status;
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::watch_request::RequestUnion;
 
+use crate::auth::Operation;
 use crate::front::Front;
 use crate::metrics::OpenStream;
 use crate::splice::WatchReply;
-use crate::watcher::{Progress, Query, Target, start};
+use crate::watcher::{Progress, Query, Target, start, watched_range};
 
 /// Responses of one stream that wait for the client to read.
 const RESPONSE_QUEUE: usize = 16;
@@ -160,6 +161,17 @@ impl WatchStream {
         if request.start_revision < 0 {
             return self
                 .refuse("etcdserver: mvcc: required revision has been compacted")
+                .await;
+        }
+        let range = watched_range(&request);
+        let decision = self
+            .front
+            .authorize(|access| access.range(Operation::Read, &range));
+        if let Err(status) = decision.await.map_err(Status::from) {
+            // As Go prints it: its client compares the text, and fetches a new token.
+            let (code, message) = (status.code(), status.message());
+            return self
+                .refuse(&format!("rpc error: code = {code:?} desc = {message}"))
                 .await;
         }
         let mut target = match Target::new(&self.front, request) {

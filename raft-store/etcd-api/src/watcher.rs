@@ -52,6 +52,15 @@ pub(crate) struct Target {
     progress_notify: bool,
 }
 
+/// An empty key means from the first key on.
+pub(crate) fn watched_range(request: &pb::WatchCreateRequest) -> store::KeyRange {
+    let key = match request.key.is_empty() {
+        true => Bytes::from_static(b"\0"),
+        false => request.key.clone(),
+    };
+    store::KeyRange::from_etcd(key, request.range_end.clone())
+}
+
 impl Target {
     /// # Errors
     /// The range is empty. (A start before the floor is answered later, as etcd does.)
@@ -59,15 +68,9 @@ impl Target {
         front: &Front,
         request: pb::WatchCreateRequest,
     ) -> Result<Self, store::Error> {
-        // An empty key means from the first key on.
-        let key = if request.key.is_empty() {
-            Bytes::from_static(b"\0")
-        } else {
-            request.key
-        };
         let filters = |kind: FilterType| request.filters.contains(&(kind as i32));
         let started = front.store.watch(store::WatchRequest {
-            range: store::KeyRange::from_etcd(key, request.range_end),
+            range: watched_range(&request),
             start_revision: request.start_revision,
             prev_kv: request.prev_kv,
             no_put: filters(FilterType::Noput),

@@ -199,6 +199,13 @@ pub fn batch() -> Batch {
             Command::Compact { revision: 9 },
             Command::LeaseGrant { id: 1, ttl: 60 },
             Command::LeaseRevoke { id: 1 },
+            Command::AuthChange(
+                AuthRows::default().change_to(true, &[("a".into(), "b".into())].into()),
+            ),
+            Command::Authorized {
+                version: 1,
+                command: Box::new(Command::LeaseRevoke { id: 1 }),
+            },
             Command::Alarm {
                 alarm,
                 on: true,

@@ -266,6 +266,7 @@ fn introductions() -> Vec<Vec<u8>> {
         cluster: 1,
         members: vec![(7, MemberInfo::default())],
         removed: vec![8],
+        format: 2,
     })
 }
 

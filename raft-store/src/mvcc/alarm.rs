@@ -74,7 +74,12 @@ impl Alarms {
 
     /// Whether a command may be applied, as etcd decides it.
     pub fn check(&self, command: &Command) -> Result<(), Error> {
-        if self.on.is_empty() || matches!(command, Command::Alarm { .. }) {
+        // Who disarms an alarm must be able to authenticate.
+        let is_exempt = matches!(
+            command,
+            Command::Alarm { .. } | Command::AuthChange(_) | Command::AuthToken(_)
+        );
+        if self.on.is_empty() || is_exempt {
             return Ok(());
         }
         if self.has(AlarmKind::Corrupt) {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::alarm::Alarms;
+use super::auth::{AuthRows, AuthToken};
 use super::engine::{EngineError, Family, Overlay, Read, Step, WriteSet};
 use super::read_budget::ReadBudget;
 use super::txn::Write;
@@ -25,6 +26,7 @@ pub struct Mvcc {
     /// Lease → granted time to live, seconds.
     pub leases: BTreeMap<i64, i64>,
     pub alarms: Arc<Alarms>,
+    pub auth: Arc<AuthRows>,
 }
 
 /// What applying did besides changing rows.
@@ -33,6 +35,7 @@ pub struct Effects {
     /// In order; a revision's events are together.
     pub events: Vec<Arc<Event>>,
     pub leases: Vec<LeaseEffect>,
+    pub tokens: Vec<AuthToken>,
     /// The floor moved.
     pub compacted: bool,
 }
@@ -78,6 +81,7 @@ impl Mvcc {
             horizon,
             leases,
             alarms: Arc::new(Alarms::load(view)?),
+            auth: Arc::new(AuthRows::load(view)?),
         })
     }
 
@@ -108,6 +112,7 @@ impl Mvcc {
         command: Command,
         response: Respond,
     ) -> Result<Outcome, Failure> {
+        let command = self.auth.admit(command)?;
         self.alarms.check(&command)?;
         match command {
             Command::Put(request) => {
@@ -135,6 +140,15 @@ impl Mvcc {
                 on,
                 automatic,
             } => Ok(self.set_alarm(view.writes, alarm, on, automatic)),
+            Command::AuthChange(change) => {
+                Arc::make_mut(&mut self.auth).apply(view.writes, change);
+                Ok(Outcome::Auth)
+            }
+            Command::AuthToken(token) => {
+                effects.tokens.push(token);
+                Ok(Outcome::Auth)
+            }
+            Command::Authorized { .. } => unreachable!("it was unwrapped, and none holds another"),
         }
     }
 

@@ -23,6 +23,7 @@ use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
 use crate::command::Origin;
 use crate::disk::Disk;
+use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::hash;
 use crate::peer::{
     Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response,
@@ -50,6 +51,9 @@ pub struct ClusterInfo {
     pub cluster: u64,
     pub members: Vec<(u64, MemberInfo)>,
     pub removed: Vec<u64>,
+    /// The newest format of data that the member reads; 0 from releases that read only the first.
+    #[serde(default)]
+    pub format: u32,
 }
 
 pub struct PeerService {
@@ -198,6 +202,7 @@ impl PeerService {
             cluster: self.peers.me.cluster,
             members: members.map(|(id, info)| (*id, info.clone())).collect(),
             removed: self.peers.roster().removed.into_iter().collect(),
+            format: AUTH_FORMAT,
         }
     }
 }

@@ -26,9 +26,11 @@ use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
 use crate::mvcc::alarm::Alarms;
 use crate::mvcc::apply::{Effects, Mvcc, Respond};
+use crate::mvcc::auth::AuthRows;
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::{Rows, WithRows};
 use crate::snapshot::{self, Received, Source};
+use crate::store::auth::Tokens;
 use crate::store::lessor::Lessor;
 use crate::store::proposals::Proposals;
 use crate::watch::Hub;
@@ -42,6 +44,7 @@ pub struct Applied {
     pub horizon: RevisionBounds,
     pub log_id: Option<LogId>,
     pub alarms: Arc<Alarms>,
+    pub auth: Arc<AuthRows>,
     pub snapshot: Snapshot,
 }
 
@@ -53,6 +56,7 @@ pub struct Outputs {
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
+    pub tokens: Arc<Tokens>,
     /// Notified of a write that finds it full.
     pub disk: Arc<Disk>,
     /// Term of the newest applied entry.
@@ -88,6 +92,7 @@ impl StateMachine {
         outputs: Outputs,
         metrics: Metrics,
     ) -> Result<Self, EngineError> {
+        data_dir.prepare_for(&mvcc.auth)?;
         let (applied, membership) = load_applied(&*engine)?;
         outputs.removed.send_replace(load_removed(&*engine)?);
         if let Some(applied) = applied {
@@ -175,7 +180,14 @@ impl StateMachine {
         save_log_id(&mut self.writes, applied);
         let started = std::time::Instant::now();
         let (engine, writes) = (&self.engine, &self.writes);
-        let commit = || std::future::ready(engine.commit(writes));
+        let (data_dir, auth) = (&self.data_dir, &self.mvcc.auth);
+        let commit = || {
+            std::future::ready(
+                data_dir
+                    .prepare_for(auth)
+                    .and_then(|()| engine.commit(writes)),
+            )
+        };
         self.outputs.disk.retry(FOR_STATE, commit).await?;
         let took = started.elapsed().as_secs_f64();
         self.metrics.commit_seconds.observe(took);
@@ -197,6 +209,9 @@ impl StateMachine {
         // A watcher that sees a lease's keys go must find the lease gone, too.
         self.outputs.lessor.take_in(effects.leases);
         self.outputs.hub.publish(horizon, effects.events);
+        for token in &effects.tokens {
+            self.outputs.tokens.add(token, std::time::Instant::now());
+        }
         if effects.compacted {
             self.outputs.compacted.send_replace(horizon.compacted);
         }
@@ -375,6 +390,9 @@ impl StateMachine {
             ));
         }
         let mvcc = Mvcc::load(&*engine).map_err(io::Error::other)?;
+        self.data_dir
+            .prepare_for(&mvcc.auth)
+            .map_err(io::Error::other)?;
         self.data_dir.adopt_state()?;
         tracing::info!(
             revision = mvcc.horizon.revision,
@@ -402,6 +420,7 @@ impl StateMachine {
             horizon: self.mvcc.horizon,
             log_id: self.applied,
             alarms: self.mvcc.alarms.clone(),
+            auth: self.mvcc.auth.clone(),
             snapshot: Snapshot::take(&self.engine),
         });
         let mut rows = self.outputs.rows.lock();

@@ -11,6 +11,7 @@ use super::SnapshotError;
 use super::format::{
     self, BLOCK_HEADER, Block, DIGEST, FORMAT, Header, MAGIC, Totals, parse_block_header,
 };
+use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::engine::Family;
 
 const BBOLT_MAGIC: u32 = 0xED0C_DAED;
@@ -145,11 +146,11 @@ impl Blocks {
         }
         self.sum.update(magic);
         match self.next()? {
-            Block::Header(header) if header.format == FORMAT => Ok(*header),
+            Block::Header(header) if (FORMAT..=AUTH_FORMAT).contains(&header.format) => Ok(*header),
             Block::Header(header) => Err(SnapshotError::Format {
                 path: self.path.clone(),
                 found: header.format,
-                supported: FORMAT,
+                supported: AUTH_FORMAT,
             }),
             _ => Err(self.damaged(MAGIC.len() as u64, "the header is missing")),
         }

@@ -12,7 +12,7 @@ use crate::raft::StoredMembership;
 
 /// The first bytes of every snapshot.
 pub const MAGIC: [u8; 8] = *b"XBCSNAP\n";
-/// The format this program writes and reads.
+/// The format of a store that never had users or roles.
 pub const FORMAT: u32 = 1;
 /// Kind, length of the payload, checksum of both and of the payload: four bytes each, little-endian.
 pub const BLOCK_HEADER: usize = 12;

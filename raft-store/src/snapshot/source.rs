@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::format::{self, FORMAT, Header, MAGIC, Rows, Totals};
+use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::engine::{EngineError, Family, Step};
 use crate::raft::{Applied, StoredMembership, load_applied};
 use crate::{Error, limits, threads};
@@ -49,7 +50,10 @@ impl Source {
             return Ok(None);
         };
         let header = Header {
-            format: FORMAT,
+            format: match view.auth.version {
+                0 => FORMAT,
+                _ => AUTH_FORMAT,
+            },
             cluster_id,
             member_id,
             term: applied.leader_id.term,

@@ -44,8 +44,8 @@ impl Store {
     /// refuses them like all others.
     pub fn with_reserve(&self) -> Store {
         Store {
-            inner: self.inner.clone(),
             uses_reserve: true,
+            ..self.clone()
         }
     }
 

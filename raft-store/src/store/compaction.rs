@@ -89,6 +89,7 @@ fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
             horizon: old.horizon,
             log_id: old.log_id,
             alarms: old.alarms.clone(),
+            auth: old.auth.clone(),
             snapshot,
         };
         view.compare_and_swap(&old, Arc::new(new));

@@ -26,6 +26,7 @@ impl Store {
         }
         self.check_whole()?;
         let view = self.inner.view.load_full();
+        view.auth.check(self.auth_version)?;
         if !range::is_plain(view.horizon, request) {
             return Ok(None);
         }

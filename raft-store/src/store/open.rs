@@ -99,6 +99,7 @@ async fn try_open(config: Config) -> Result<Store, OpenError> {
         node,
         view: shared.view,
         rows: shared.rows,
+        tokens: shared.tokens,
         proposals: shared.proposals,
         read_index,
         hub: shared.hub,
@@ -118,6 +119,7 @@ async fn try_open(config: Config) -> Result<Store, OpenError> {
     Ok(Store {
         inner: Arc::new(inner),
         uses_reserve: false,
+        auth_version: crate::mvcc::auth::TRUSTED,
     })
 }
 
@@ -181,6 +183,7 @@ async fn parts(
 struct Shared {
     view: Arc<ArcSwap<Applied>>,
     rows: Arc<Mutex<Rows>>,
+    tokens: Arc<super::auth::Tokens>,
     hub: Arc<Hub>,
     proposals: Arc<Proposals>,
     lessor: Arc<Lessor>,
@@ -201,11 +204,13 @@ impl Shared {
             horizon,
             log_id: None,
             alarms: mvcc.alarms.clone(),
+            auth: mvcc.auth.clone(),
             snapshot: Snapshot::take(engine),
         };
         Self {
             view: Arc::new(ArcSwap::from_pointee(applied)),
             rows: Arc::default(),
+            tokens: Arc::default(),
             hub: Arc::new(Hub::new(
                 horizon.revision,
                 config.watch_ring_bytes,
@@ -276,6 +281,7 @@ impl Shared {
         let outputs = Outputs {
             view: self.view.clone(),
             rows: self.rows.clone(),
+            tokens: self.tokens.clone(),
             proposals: self.proposals.clone(),
             hub: self.hub.clone(),
             lessor: self.lessor.clone(),

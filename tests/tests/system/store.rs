@@ -13,3 +13,4 @@ pub mod etcdctl_load;
 mod etcdctl_members;
 mod flags;
 mod metrics;
+mod users;

@@ -26,6 +26,7 @@ use session::{Case, Session};
 const PROGRAMS: [Program; 3] = [Program::Xebec, Program::Etcd34, Program::Etcd35];
 /// Small limits, so that they are cheap to reach; the same flags for all.
 const FLAGS: &[&str] = &[
+    "--bcrypt-cost=4",
     "--max-txn-ops=128",
     "--max-request-bytes=1572864",
     "--experimental-watch-progress-notify-interval=500ms",

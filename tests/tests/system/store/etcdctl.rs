@@ -305,11 +305,7 @@ fn maintenance() -> Result<()> {
         ensure!(bytes % 512 == 32, "no checksum at the end of {bytes} bytes");
         let version = ctl.ok("version")?;
         ensure!(version.contains("etcdctl version"), "{version}");
-        ctl.fail(
-            "user add someone:secret",
-            "users and roles are not supported",
-        )?;
-        ctl.fail("auth enable", "users and roles are not supported")
+        ctl.fail("auth enable", "root user does not exist")
     })
 }
 

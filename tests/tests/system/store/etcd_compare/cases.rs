@@ -15,6 +15,7 @@ mod promises;
 mod range;
 mod txn;
 mod txn_compare;
+mod users;
 mod watch;
 mod watch_progress;
 mod writes;
@@ -44,6 +45,7 @@ pub fn all() -> impl Iterator<Item = &'static Case> {
         gateway::CASES,
         gateway_services::CASES,
         kubernetes::CASES,
+        users::CASES,
         compaction::CASES,
     ]
     .into_iter()

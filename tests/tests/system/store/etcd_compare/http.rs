@@ -21,9 +21,20 @@ pub struct Reply {
 
 /// Sends a request and reads the head of its response.
 pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Reply> {
+    send_with(port, method, path, "", body).await
+}
+
+/// The same with further lines in its head.
+pub async fn send_with(
+    port: u16,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> Result<Reply> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n{headers}Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).await?;

@@ -1,0 +1,173 @@
+//! The replicated rows that a front keeps its users and roles in, outside the key space and its revisions.
+//!
+//! The store does not read them. It guarantees that a request which was authorized by one version of them takes effect only
+//! while that version holds (ADR 0081).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::engine::{EngineError, Family, Read, Step, WriteSet};
+use crate::Error;
+use crate::codec::{DecodeError, Reader, put_bytes, put_u64};
+use crate::command::Command;
+
+/// In `meta`: the version and the switch; behind `ROWS`, the rows.
+const HEAD: &[u8] = b"auth";
+const ROWS: &[u8] = b"auth/";
+const ROWS_END: &[u8] = b"auth0";
+/// In place of a version: the caller needs no authorization.
+pub const TRUSTED: u64 = u64::MAX;
+/// The format of data directories and snapshots that have such rows. Releases that would serve them to anybody cannot open it.
+pub const AUTH_FORMAT: u32 = 2;
+
+/// One version of the rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AuthRows {
+    /// Grows with every change; 0 in a store that never had any.
+    pub version: u64,
+    /// Whether requests need authorization.
+    pub enabled: bool,
+    pub rows: BTreeMap<Bytes, Bytes>,
+}
+
+/// From one version to the next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthChange {
+    pub from_version: u64,
+    pub enabled: bool,
+    /// None deletes a row.
+    pub rows: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// A token that one member has issued, for the memory of all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthToken {
+    pub digest: Bytes,
+    pub claims: Bytes,
+    pub ttl_seconds: u64,
+}
+
+impl AuthRows {
+    pub(crate) fn load(view: &dyn Read) -> Result<Self, EngineError> {
+        let mut auth = Self::default();
+        let Some(head) = view.get(Family::Meta, HEAD)? else {
+            return Ok(auth);
+        };
+        let mut head = Reader::new(head);
+        auth.version = head.u64().map_err(EngineError::damaged(Family::Meta))?;
+        auth.enabled = head.bool().map_err(EngineError::damaged(Family::Meta))?;
+        view.scan(Family::Meta, ROWS, Some(ROWS_END), &mut |key, value| {
+            let [key, value] = [&key[ROWS.len()..], value].map(Bytes::copy_from_slice);
+            auth.rows.insert(key, value);
+            Ok(Step::Next)
+        })?;
+        Ok(auth)
+    }
+
+    pub(crate) fn change_to(&self, enabled: bool, rows: &BTreeMap<Bytes, Bytes>) -> AuthChange {
+        let gone = self.rows.keys().filter(|key| !rows.contains_key(*key));
+        let new = rows
+            .keys()
+            .filter(|key| self.rows.get(*key) != rows.get(*key));
+        let changed = gone
+            .chain(new)
+            .map(|key| (key.clone(), rows.get(key).cloned()));
+        AuthChange {
+            from_version: self.version,
+            enabled,
+            rows: changed.collect(),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, writes: &mut WriteSet, change: AuthChange) {
+        (self.version, self.enabled) = (self.version + 1, change.enabled);
+        let mut head = Vec::new();
+        put_u64(&mut head, self.version);
+        head.push(u8::from(self.enabled));
+        writes.put(Family::Meta, HEAD, head);
+        for (key, value) in change.rows {
+            let row = [ROWS, &key].concat();
+            if let Some(value) = value {
+                // Copied: slices would keep their whole log entry in memory.
+                self.rows.insert(key.to_vec().into(), value.to_vec().into());
+                writes.put(Family::Meta, row, value);
+            } else {
+                self.rows.remove(&key);
+                writes.delete(Family::Meta, row);
+            }
+        }
+    }
+
+    /// Whether what was authorized by `version` still is.
+    pub(crate) fn check(&self, version: u64) -> Result<(), Error> {
+        let holds = !self.enabled || version == self.version || version == TRUSTED;
+        holds.then_some(()).ok_or(Error::Fenced)
+    }
+
+    /// The command to apply. One without a version comes from a member that knew of no rows.
+    pub(crate) fn admit(&self, command: Command) -> Result<Command, Error> {
+        match command {
+            Command::Authorized { version, command } => self.check(version).map(|()| *command),
+            Command::AuthChange(change) if change.from_version != self.version => {
+                Err(Error::Fenced)
+            }
+            // Members also raise alarms and expire leases by themselves.
+            Command::AuthChange(_) | Command::Alarm { .. } | Command::LeaseRevoke { .. } => {
+                Ok(command)
+            }
+            _ => self.check(0).map(|()| command),
+        }
+    }
+}
+
+impl AuthChange {
+    pub fn bytes(&self) -> usize {
+        let rows = self.rows.iter();
+        rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len))
+            .sum()
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.from_version);
+        out.push(u8::from(self.enabled));
+        put_u64(out, self.rows.len() as u64);
+        for (key, value) in &self.rows {
+            put_bytes(out, key);
+            out.push(u8::from(value.is_some()));
+            if let Some(value) = value {
+                put_bytes(out, value);
+            }
+        }
+    }
+
+    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (from_version, enabled, mut rows) = (reader.u64()?, reader.bool()?, Vec::new());
+        for _ in 0..reader.count()? {
+            let key = reader.bytes()?;
+            rows.push((key, reader.bool()?.then(|| reader.bytes()).transpose()?));
+        }
+        Ok(Self {
+            from_version,
+            enabled,
+            rows,
+        })
+    }
+}
+
+impl AuthToken {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, &self.digest);
+        put_bytes(out, &self.claims);
+        put_u64(out, self.ttl_seconds);
+    }
+
+    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            digest: reader.bytes()?,
+            claims: reader.bytes()?,
+            ttl_seconds: reader.u64()?,
+        })
+    }
+}

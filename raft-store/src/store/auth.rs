@@ -1,0 +1,170 @@
+//! What the store's public API offers a front that has users and roles: their rows, their tokens, and fencing by their version.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::command::Command;
+use crate::mvcc::Failure;
+use crate::mvcc::apply::attached_keys;
+use crate::mvcc::auth::{AUTH_FORMAT, AuthToken};
+use crate::peer::Kind;
+use crate::raft::ClusterInfo;
+use crate::*;
+
+/// Tokens that a member remembers. Beyond it those that were idle longest go, and their clients authenticate again.
+const TOKENS_LIMIT: usize = 100_000;
+
+impl Store {
+    /// The rows as this member has applied them.
+    pub fn auth_rows(&self) -> Arc<AuthRows> {
+        self.inner.view.load().auth.clone()
+    }
+
+    /// The same member, for a request that this version of the rows has authorized. Its reads and writes of keys fail with
+    /// [`Error::Fenced`], and change nothing, if authorization is enabled and another version holds by then.
+    pub fn authorized_by(&self, auth_version: u64) -> Store {
+        Store {
+            auth_version,
+            ..self.clone()
+        }
+    }
+
+    /// Replaces the rows. Before the first change, [`Self::members_without_auth`] must be empty.
+    ///
+    /// # Errors
+    /// [`Error::Fenced`] if `old` is no longer the newest version.
+    pub async fn replace_auth_rows(
+        &self,
+        old: &AuthRows,
+        enabled: bool,
+        rows: &BTreeMap<Bytes, Bytes>,
+    ) -> Result<(), Error> {
+        let change = old.change_to(enabled, rows);
+        if change.bytes() > limits::PEER_FRAME_BYTES / 2 {
+            return Err(Error::RequestTooLarge);
+        }
+        self.inner
+            .proposals
+            .propose(Command::AuthChange(change))
+            .await
+            .map(drop)
+    }
+
+    /// The members that do not respond, or whose release could not apply a change of the rows.
+    pub async fn members_without_auth(&self) -> Result<Vec<Member>, Error> {
+        let (peers, timeout) = (&self.inner.node.peers, self.inner.config.request_timeout());
+        let mut others = self.members(true).await?;
+        others.retain(|member| member.id != peers.me.member);
+        let asked = others.into_iter().map(|member| async move {
+            let response = peers
+                .link(member.id)
+                .call(Kind::Members, Bytes::new(), timeout)
+                .await;
+            let info = serde_json::from_slice::<ClusterInfo>(&response.unwrap_or_default());
+            (info.unwrap_or_default().format < AUTH_FORMAT).then_some(member)
+        });
+        Ok(futures::future::join_all(asked)
+            .await
+            .into_iter()
+            .flatten()
+            .collect())
+    }
+
+    /// Has every member remember a token, until it is unused there for `ttl`. Tokens are in no snapshot.
+    pub async fn add_auth_token(
+        &self,
+        digest: Bytes,
+        claims: Bytes,
+        ttl: Duration,
+    ) -> Result<(), Error> {
+        let token = AuthToken {
+            digest,
+            claims,
+            ttl_seconds: ttl.as_secs(),
+        };
+        self.propose(Command::AuthToken(token)).await.map(drop)
+    }
+
+    /// The claims of a token, which counts as a use.
+    pub fn auth_token(&self, digest: &[u8]) -> Option<Bytes> {
+        self.inner.tokens.get(digest, Instant::now())
+    }
+
+    /// The keys that are attached to a lease, as this member has applied them.
+    pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
+        Ok(attached_keys(&self.inner.view.load().snapshot, id).map_err(Failure::from)?)
+    }
+
+    /// A store without such rows writes its log as releases without them do.
+    pub(super) fn with_auth_version(&self, command: Command) -> Command {
+        match self.inner.view.load().auth.version {
+            0 => command,
+            _ => Command::Authorized {
+                version: self.auth_version,
+                command: Box::new(command),
+            },
+        }
+    }
+}
+
+/// The tokens that this member knows, by digest.
+#[derive(Default)]
+pub struct Tokens(Mutex<HashMap<Vec<u8>, Token>>);
+
+struct Token {
+    claims: Bytes,
+    ttl: Duration,
+    used: Instant,
+}
+
+impl Tokens {
+    pub fn add(&self, token: &AuthToken, now: Instant) {
+        let mut all = self.0.lock();
+        if all.len() >= TOKENS_LIMIT {
+            let mut times: Vec<_> = all.values().map(|token| token.used).collect();
+            let median = *times.select_nth_unstable(TOKENS_LIMIT / 2).1;
+            all.retain(|_, token| token.used > median);
+        } else if all.len() == all.capacity() {
+            all.retain(|_, token| now - token.used < token.ttl);
+        }
+        let known = Token {
+            claims: token.claims.to_vec().into(),
+            ttl: Duration::from_secs(token.ttl_seconds),
+            used: now,
+        };
+        all.insert(token.digest.to_vec(), known);
+    }
+
+    fn get(&self, digest: &[u8], now: Instant) -> Option<Bytes> {
+        let mut all = self.0.lock();
+        let token = all
+            .get_mut(digest)
+            .filter(|token| now - token.used < token.ttl)?;
+        token.used = now;
+        Some(token.claims.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_lives_while_it_is_used() {
+        let (tokens, start) = (Tokens::default(), Instant::now());
+        tokens.add(
+            &AuthToken {
+                digest: "d".into(),
+                claims: "c".into(),
+                ttl_seconds: 10,
+            },
+            start,
+        );
+        let is_known = |at| tokens.get(b"d", start + Duration::from_secs(at)).is_some();
+        assert_eq!([9, 18, 28, 29].map(is_known), [true, true, false, false]);
+    }
+}

@@ -1,0 +1,238 @@
+//! Users and roles as an operator meets them: with etcdctl, on three members, through restarts, snapshots and upgrades.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use tests::{
+    Certificates, Etcdctl, Program, StoreCluster, StoreProcess, binary, contains, eventually,
+    released, run,
+};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const CHEAP: &str = "--bcrypt-cost=4";
+/// For a busy machine.
+const TIMEOUTS: &str = "--command-timeout=30s --dial-timeout=30s";
+
+/// Waits until etcdctl prints one of the texts, which `|` separates, as its result or as its error.
+fn says(ctl: &Etcdctl, arguments: &str, expect: &str) -> Result<()> {
+    eventually(arguments, WAIT_TIMEOUT, || {
+        let output = ctl.run(&format!("{TIMEOUTS} {arguments}"), "")?;
+        let printed = output.stdout + &output.stderr;
+        ensure!(
+            expect.split('|').any(|text| printed.contains(text)),
+            "{printed}"
+        );
+        Ok(())
+    })
+}
+
+/// The user `client` may use the keys below `/app/`.
+fn enable(ctl: &Etcdctl) -> Result<()> {
+    for arguments in ["user add root:r", "user add client:c", "role add app"] {
+        says(ctl, arguments, "created|exists")?;
+    }
+    says(ctl, "user grant-role root root", "is granted")?;
+    says(ctl, "user grant-role client app", "is granted")?;
+    says(
+        ctl,
+        "role grant-permission app --prefix readwrite /app/",
+        "updated",
+    )?;
+    says(ctl, "auth enable", "Enabled|user name")
+}
+
+fn is_enforced(ctl: &Etcdctl) -> Result<()> {
+    says(ctl, "--user=client:c put /app/a 1", "OK")?;
+    says(ctl, "--user=client:c get /other", "permission denied")?;
+    says(
+        ctl,
+        "--user=client:wrong get /app/a",
+        "authentication failed",
+    )?;
+    says(ctl, "get /app/a", "user name is empty")
+}
+
+fn gateway(port: u16, token: &str, path: &str, request: &Value) -> Result<Value> {
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-sS",
+        "--noproxy",
+        "*",
+        "-d",
+        "@-",
+        "-H",
+        &format!("Authorization: {token}"),
+    ]);
+    let output = run(
+        curl.arg(format!("http://127.0.0.1:{port}/v3/{path}")),
+        &request.to_string(),
+    )?;
+    Ok(serde_json::from_str(&output.ok()?)?)
+}
+
+/// The token that one store issues opens a key at the other.
+fn token_is_shared(from: u16, to: u16) -> Result<()> {
+    let issued = eventually("a token is issued", WAIT_TIMEOUT, || {
+        let response = gateway(
+            from,
+            "",
+            "auth/authenticate",
+            &json!({"name": "root", "password": "r"}),
+        )?;
+        Ok(serde_json::from_value::<String>(response["token"].clone())?)
+    })?;
+    eventually("the token is accepted", WAIT_TIMEOUT, || {
+        contains(
+            &gateway(to, &issued, "kv/put", &json!({"key": "YQ=="}))?.to_string(),
+            "cluster_id",
+        )
+    })
+}
+
+/// Saves a snapshot as root, and checks the store that is restored from it.
+fn restores(ctl: &Etcdctl, folder: &Path) -> Result<()> {
+    let (file, data) = (folder.join("saved"), folder.join("restored"));
+    says(
+        ctl,
+        &format!("--user=root:r snapshot save {}", file.display()),
+        "Snapshot saved",
+    )?;
+    let data_dir = format!("--data-dir={}", data.display());
+    let mut restore = Command::new(binary()?);
+    run(
+        restore.args(["snapshot", "restore", &data_dir]).arg(file),
+        "",
+    )?
+    .ok()?;
+    let store = StoreProcess::start(Program::Xebec, &[&data_dir])?;
+    is_enforced(&Etcdctl::all(&store)?[0])
+}
+
+#[test]
+fn users_are_replicated_and_outlast_restarts_and_snapshots() -> Result<()> {
+    let mut cluster = StoreCluster::found(&[CHEAP])?;
+    let ctl = cluster.ctls(&[0])?.swap_remove(1);
+    cluster.kill(2)?;
+    says(&ctl, "role add first", "start, upgrade or remove member")?;
+    cluster.start(2)?;
+    says(&ctl, "role add first", "created|exists")?;
+    cluster.kill(2)?;
+    enable(&ctl)?;
+    token_is_shared(cluster.port(0), cluster.port(1))?;
+    cluster.kill(0)?;
+    cluster.start(2)?;
+    cluster.start(0)?;
+    for (at, version) in [(0, 0), (2, 1)] {
+        is_enforced(&cluster.ctls(&[at])?[version])?;
+    }
+    says(&ctl, "--user=client:c lease grant 2", "granted")?;
+    says(&ctl, "--user=root:r lease list", "found 0 leases")?;
+    restores(&ctl, cluster.directory())
+}
+
+#[test]
+fn jwts_of_etcd_and_xebec_are_interchangeable() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let key = folder.path().join("key");
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256)?;
+    std::fs::write(&key, pair.serialize_pem())?;
+    let jwt = format!(
+        "--auth-token=jwt,sign-method=RS512,priv-key={},ttl=1h",
+        key.display()
+    );
+    let ours = StoreProcess::start(Program::Xebec, &[CHEAP, &jwt])?;
+    let theirs = StoreProcess::start(Program::Etcd35, &[CHEAP, &jwt])?;
+    for store in [&ours, &theirs] {
+        enable(&Etcdctl::all(store)?[1])?;
+    }
+    is_enforced(&Etcdctl::all(&ours)?[1])?;
+    token_is_shared(ours.port(), theirs.port())?;
+    token_is_shared(theirs.port(), ours.port())?;
+    let issued = gateway(
+        ours.port(),
+        "",
+        "auth/authenticate",
+        &json!({"name": "root", "password": "r"}),
+    )?;
+    let token = issued["token"].as_str().unwrap_or_default();
+    for store in [&ours, &theirs] {
+        gateway(
+            store.port(),
+            token,
+            "auth/role/add",
+            &json!({"name": "later"}),
+        )?;
+        let response = gateway(store.port(), token, "kv/range", &json!({"key": "YQ=="}))?;
+        contains(&response.to_string(), " is old")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_certificate_names_its_user() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let files = Certificates::write(folder.path())?;
+    let tls = [
+        ("cert", "server.crt"),
+        ("key", "server.key"),
+        ("trusted-ca", "ca.crt"),
+    ];
+    let [cert, key, ca] = tls.map(|(flag, file)| format!("--{flag}-file={}", files.path(file)));
+    for program in [Program::Xebec, Program::Etcd35] {
+        let store = StoreProcess::start(program, &[CHEAP, &cert, &key, &ca, "--client-cert-auth"])?;
+        let ctl = Etcdctl::at_each(&format!("https://127.0.0.1:{}", store.port()))?.swap_remove(1);
+        for (arguments, expect) in [
+            ("user add root:r", "created|exists"),
+            ("auth enable", "Enabled"),
+            ("put a 1", "permission denied"),
+            ("user list", "user name not found"),
+            ("--user=root:r user add client --no-password", "created"),
+            ("user list", "permission denied"),
+            ("--user=root:r user grant-role client root", "is granted"),
+            ("put a 1", "OK"),
+            ("user list", "client\nroot"),
+        ] {
+            says(&ctl, &format!("{} {arguments}", files.own()), expect)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_release_without_users_never_serves_a_store_with_them() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let Some(old) = released(&folder)? else {
+        return Ok(());
+    };
+    let old_store = || {
+        let mut command = Command::new(&old);
+        command.arg("store");
+        command
+    };
+    let mut cluster = StoreCluster::found(&[CHEAP])?;
+    let ctl = cluster.ctls(&[0])?.swap_remove(1);
+    cluster.kill(2)?;
+    cluster.start_with(2, old_store())?;
+    says(&ctl, "put a 1", "OK")?;
+    cluster.await_response(&[2])?;
+    says(
+        &ctl,
+        "role add first",
+        "needs every member running Xebec 0.3",
+    )?;
+    cluster.kill(2)?;
+    cluster.start(2)?;
+    enable(&ctl)?;
+    is_enforced(&cluster.ctls(&[2])?[1])?;
+    cluster.kill(2)?;
+    cluster.start_with(2, old_store())?;
+    eventually("the old release stops", WAIT_TIMEOUT, || {
+        contains(
+            &std::fs::read_to_string(cluster.directory().join("m2.log"))?,
+            "has format 2",
+        )
+    })
+}
