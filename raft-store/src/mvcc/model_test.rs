@@ -123,7 +123,10 @@ impl Model {
                 }
                 self.leases.insert(*id, *ttl);
             }
-            _ => unreachable!("not generated"),
+            Command::Alarm { .. }
+            | Command::AuthChange(_)
+            | Command::AuthToken(_)
+            | Command::Authorized { .. } => unreachable!("not generated"),
             Command::LeaseRevoke { id } => {
                 self.leases.remove(id).ok_or(Error::LeaseNotFound)?;
                 next.retain(|_, kv| kv.lease != *id);

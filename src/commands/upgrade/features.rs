@@ -15,7 +15,7 @@ type Counts = fn(&Value) -> bool;
 
 /// Since when objects take effect, where they are listed, and which of them count.
 #[rustfmt::skip]
-const FEATURES: [(Version, &str, Counts); 13] = [
+const FEATURES: [(Version, &str, Counts); 14] = [
     (V0_2, "/api/v1/persistentvolumes", |volume| has(volume, "/spec/claimRef")),
     (V0_2, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", |_| true),
     (V0_2, "/apis/apiregistration.k8s.io/v1/apiservices", |api| has(api, "/spec/service/name")),
@@ -29,6 +29,7 @@ const FEATURES: [(Version, &str, Counts); 13] = [
     (V0_3, "/api/v1/services", has_our_load_balancer),
     (V0_3, "/apis/resource.k8s.io/v1/resourceclaims", |claim| has(claim, "/status/allocation")),
     (V0_3, "/apis/resource.k8s.io/v1/resourceclaimtemplates", |_| true),
+    (V0_3, "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas", |schema| !has(schema, "/metadata/annotations/apf.kubernetes.io~1autoupdate-spec")),
 ];
 
 /// Where the cluster's settings are.
