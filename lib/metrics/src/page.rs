@@ -51,7 +51,8 @@ impl Page {
         self.series(name, labels, value, None);
     }
 
-    pub(crate) fn histogram(
+    /// One series. `counts` are not cumulative, and have one more for what is beyond the bounds.
+    pub fn histogram(
         &mut self,
         name: &str,
         labels: &[(&str, &str)],

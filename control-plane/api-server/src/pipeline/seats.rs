@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/filters/priority-and-fairness.go`.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use api_machinery::Status;
 use auth::{RequestInfo, UserInfo};
@@ -53,7 +54,10 @@ impl Core {
         let entered = self
             .flow
             .enter(&classified.schema, &request, seats, cx.deadline);
-        entered.await.map(Some)
+        let began = Instant::now();
+        let outcome = entered.await;
+        cx.recorder.add_wait(began.elapsed());
+        outcome.map(Some)
     }
 
     pub(super) fn count_stream(&self, cx: &Context, is_watch: bool) -> Result<StreamSeat, Status> {

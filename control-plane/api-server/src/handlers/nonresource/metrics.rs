@@ -95,6 +95,7 @@ fn objects(core: &Core, page: &mut Page) {
 }
 
 fn flow_control(core: &Core, page: &mut Page) {
+    core.flow.write_metrics(page);
     let name = "apiserver_current_inqueue_requests";
     page.family(name, Kind::Gauge, "Requests queued for a seat");
     let (reads, writes) = core.flow.waiting();
