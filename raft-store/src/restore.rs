@@ -244,6 +244,7 @@ fn found(
         (ids.members[name], info)
     });
     let mut mvcc = Mvcc::load(engine)?;
+    data_dir.prepare_for(&mvcc.auth)?;
     mvcc.horizon.revision = mvcc
         .horizon
         .revision

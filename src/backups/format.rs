@@ -46,10 +46,10 @@ fn restore_etcd(file: &Path, options: &RestoreOptions) -> Result<()> {
 
 fn load(snapshot: &Snapshot, loader: &mut Loader) -> Result<()> {
     let auth = snapshot.auth()?;
-    ensure!(
-        auth.users.is_empty() && auth.roles.is_empty(),
-        "it has users or roles: delete them in etcd first"
-    );
+    if !auth.users.is_empty() || !auth.roles.is_empty() {
+        let rows = etcd_api::auth_rows(auth.revision, &auth.users, &auth.roles);
+        loader.auth(auth.is_enabled, &rows);
+    }
     for lease in snapshot.leases()? {
         loader.lease(lease.id, lease.ttl);
     }

@@ -20,6 +20,7 @@ pub(crate) use access::AuthCache;
 pub(crate) use credentials::{CommonName, Credentials};
 pub use jwt::{Jwt, JwtError};
 pub(crate) use permissions::Operation;
+pub use state::auth_rows;
 
 /// How a member authenticates; the defaults are etcd's.
 #[derive(Clone, Debug)]

@@ -51,7 +51,7 @@ mod watch;
 mod watch_test;
 mod watcher;
 
-pub use auth::{AuthOptions, Jwt, JwtError, TokenProvider};
+pub use auth::{AuthOptions, Jwt, JwtError, TokenProvider, auth_rows};
 pub use front::{Front, Options};
 pub use serve::ServeError;
 pub use tls::{TlsError, TlsFiles};

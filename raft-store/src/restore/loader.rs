@@ -1,5 +1,10 @@
 //! A new cluster from the history of another store, which the caller reads. It must not know that store's formats.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
 use super::{NewIds, RestoreError, RestoreOptions, build_aside, found};
 use crate::data_dir::DataDir;
 use crate::engine::Engine;
@@ -102,6 +107,12 @@ impl Loader {
     pub fn lease(&mut self, id: i64, ttl_seconds: i64) {
         let key = keys::lease_key(id).to_vec();
         self.writes.put(Family::Leases, key, number(ttl_seconds));
+    }
+
+    /// Sets the rows of users and roles, as [`crate::Store::replace_auth_rows`] does.
+    pub fn auth(&mut self, enabled: bool, rows: &BTreeMap<Bytes, Bytes>) {
+        let change = self.mvcc.auth.change_to(enabled, rows);
+        Arc::make_mut(&mut self.mvcc.auth).apply(&mut self.writes, change);
     }
 
     /// Says that the history before `revision` is incomplete. The store's revision is no less.

@@ -80,11 +80,8 @@ impl AuthState {
     }
 
     pub fn encode(&self) -> BTreeMap<Bytes, Bytes> {
-        let revision = (REVISION.into(), self.revision.to_be_bytes().to_vec().into());
-        encode_all(&self.users, USERS)
-            .chain(encode_all(&self.roles, ROLES))
-            .chain([revision])
-            .collect()
+        let revision = self.revision.to_be_bytes().to_vec().into();
+        auth_rows(revision, &encode_all(&self.users), &encode_all(&self.roles))
     }
 
     pub fn permissions(&self, user: &User) -> Permissions {
@@ -233,10 +230,26 @@ fn decode_all<M: Message + Default>(stored: &AuthRows, prefix: &str) -> BTreeMap
     decoded.collect()
 }
 
-fn encode_all<M: Message>(
-    all: &BTreeMap<String, M>,
-    prefix: &str,
-) -> impl Iterator<Item = (Bytes, Bytes)> {
+fn encode_all<M: Message>(all: &BTreeMap<String, M>) -> Vec<(Bytes, Bytes)> {
     all.iter()
-        .map(move |(name, one)| (format!("{prefix}{name}").into(), one.encode_to_vec().into()))
+        .map(|(name, one)| (name.clone().into(), one.encode_to_vec().into()))
+        .collect()
+}
+
+/// The store's rows for the contents of etcd's buckets: `authRevision`, `authUsers` and `authRoles`.
+pub fn auth_rows(
+    revision: Bytes,
+    users: &[(Bytes, Bytes)],
+    roles: &[(Bytes, Bytes)],
+) -> BTreeMap<Bytes, Bytes> {
+    let mut rows = BTreeMap::from([(Bytes::from_static(REVISION), revision)]);
+    for (prefix, bucket) in [(USERS, users), (ROLES, roles)] {
+        for (name, value) in bucket {
+            rows.insert(
+                [prefix.as_bytes(), &name[..]].concat().into(),
+                value.clone(),
+            );
+        }
+    }
+    rows
 }

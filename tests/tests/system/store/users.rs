@@ -134,6 +134,17 @@ fn users_are_replicated_and_outlast_restarts_and_snapshots() -> Result<()> {
 }
 
 #[test]
+fn users_of_etcd_are_restored_from_its_snapshot() -> Result<()> {
+    for (program, version) in [(Program::Etcd34, 0), (Program::Etcd35, 1)] {
+        let store = StoreProcess::start(program, &[CHEAP])?;
+        let ctl = Etcdctl::all(&store)?.swap_remove(version);
+        enable(&ctl)?;
+        restores(&ctl, store.directory())?;
+    }
+    Ok(())
+}
+
+#[test]
 fn jwts_of_etcd_and_xebec_are_interchangeable() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let key = folder.path().join("key");
