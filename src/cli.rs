@@ -25,6 +25,7 @@ pub mod recovery;
 mod reference;
 pub mod s3;
 pub mod secrets_encrypt;
+pub mod security;
 pub mod snapshot;
 pub mod state;
 pub mod store_auth;
@@ -260,6 +261,8 @@ pub struct ServerArgs {
     pub inflight: inflight::InflightArgs,
     #[command(flatten, next_help_heading = "Network")]
     pub network: network::NetworkArgs,
+    #[command(flatten)]
+    pub security: security::SecurityArgs,
     #[command(flatten, next_help_heading = "Audit log")]
     pub audit: audit::AuditArgs,
     #[command(flatten, next_help_heading = "Snapshots")]

@@ -12,7 +12,8 @@ use serde_json::{Map, Value};
 use crate::cli::kubelet;
 
 /// Flags whose one value is a whole list: given twice, the last one counts.
-const WHOLE_LISTS: [&str; 7] = [
+const WHOLE_LISTS: [&str; 8] = [
+    "authorization-mode",
     "cluster-cidr",
     "cluster-dns",
     "controllers",

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use admission::DefaultTolerations;
-use api_server::AuditConfig;
+use api_server::{AuditConfig, SecurityOptions};
 use cluster_settings::ClusterSettings;
 use controllers::{AutoscalingOptions, ControllerList};
 use health::Health;
@@ -32,6 +32,8 @@ pub struct ControlPlaneConfig {
     pub tls_sans: Vec<String>,
     /// The audit log; none without it.
     pub audit: Option<AuditConfig>,
+    /// Authentication, authorization and admission.
+    pub security: SecurityOptions,
     /// An additional path for the admin kubeconfig.
     pub write_kubeconfig: Option<PathBuf>,
     /// Which controllers run where this master leads.

@@ -108,6 +108,10 @@ async fn maintain(
         check("ca-rotation").keep_running(stop.clone(), || {
             rotation::run(&rotation, reloads.clone()).boxed()
         }),
+        check("security-reload").keep_running(stop.clone(), || config
+            .security
+            .maintain(&config.health)
+            .boxed()),
         check("network-policy-watch").keep_running(stop.clone(), || {
             policies.run(backend.clone(), reader.clone()).boxed()
         }),
@@ -323,7 +327,7 @@ async fn start_api(
         SecurityConfig {
             cluster_domain: settings.cluster_domain,
             server_url: format!("https://{advertise_address}"),
-            anonymous: true,
+            options: config.security.clone(),
             default_tolerations: config.default_tolerations,
         },
     )?;

@@ -12,19 +12,21 @@ use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::cli::node_agent::ProxyMode;
+use crate::cli::security::Security;
 
 /// For the datastore with its reserve, and a few images.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
 type Check = fn(&Role) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 6] = [
+const CHECKS: [(&str, Check); 7] = [
     ("programs", programs),
     ("kernel", kernel),
     ("address", address),
     ("ports", ports::check),
     ("firewall", firewall::check),
     ("disk", disk),
+    ("security", security),
 ];
 
 /// Prints what is lacking, and with `all` what is not. An error if the machine cannot work so.
@@ -94,6 +96,15 @@ fn address(role: &Role) -> Vec<PreflightFailure> {
         "there is neither a default route nor exactly one address",
         format!("add {flag} IP"),
     )]
+}
+
+fn security(role: &Role) -> Vec<PreflightFailure> {
+    let Role::Server(args) = role else {
+        return Vec::new();
+    };
+    let failure =
+        |error| PreflightFailure::fatal(format!("{error:#}"), "correct the flag or its file");
+    Vec::from_iter(Security::load(args).err().map(failure))
 }
 
 fn disk(role: &Role) -> Vec<PreflightFailure> {

@@ -1,5 +1,7 @@
 //! `xebec member`: the masters' members of the store, through the API of any master.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, bail};
 use comfy_table::{Table, presets::NOTHING};
 use http::Request;
@@ -49,6 +51,8 @@ pub struct Own {
     pub revision: i64,
     pub raft_term: u64,
     pub db_size_bytes: u64,
+    /// By flag, the digests of the settings that all masters must share.
+    pub settings: Option<BTreeMap<String, String>>,
     pub snapshots: Option<crate::backups::Report>,
 }
 

@@ -27,6 +27,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
 use crate::data_disk::DataDisk;
 use crate::embedded_store::{EmbeddedStore, fence_of_term};
@@ -49,6 +50,7 @@ struct Identified {
     node_health: Health,
     fenced: masters::Fenced,
     bucket: Option<backups::Bucket>,
+    security: Security,
 }
 
 /// Why a master that runs stops without an error.
@@ -99,6 +101,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         node_health,
         fenced: masters::Fenced::default(),
         bucket: backups::bucket(&args.snapshots)?,
+        security: Security::load(&args)?,
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
@@ -269,6 +272,7 @@ async fn start(
         versions: versions.clone(),
         snapshots,
         pki: pki.clone(),
+        security: identified.security.clone(),
         store: store.clone(),
         server: server.to_owned(),
     };
@@ -503,7 +507,8 @@ fn control_plane_config(
         node_name: identified.node_name.clone(),
         settings: settings.clone(),
         tls_sans: args.tls_san.clone(),
-        audit: args.audit.config(&args.data_dir.join("server")),
+        audit: identified.security.audit.clone(),
+        security: identified.security.options.clone(),
         write_kubeconfig: args.write_kubeconfig.clone(),
         controllers: args.controllers.clone(),
         scheduler: args.scheduler_config.clone().unwrap_or_default(),

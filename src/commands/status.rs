@@ -6,6 +6,7 @@ mod local;
 mod masters;
 mod nodes;
 mod rows;
+mod settings;
 mod workloads;
 
 use std::collections::BTreeSet;

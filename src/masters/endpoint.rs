@@ -21,6 +21,7 @@ use super::join::{JoinRequest, JoinResponse};
 use super::member::peer_url;
 use super::{PATH, encryption, witness};
 use crate::backups;
+use crate::cli::security::Security;
 use crate::join_token::BootstrapToken;
 
 /// A member that takes no connection within this is not running.
@@ -36,6 +37,7 @@ pub struct Masters {
     pub pki: pki::Pki,
     pub living: LivingMasters,
     pub versions: super::Versions,
+    pub security: Security,
     /// None if they are turned off.
     pub snapshots: Option<watch::Receiver<backups::Report>>,
 }
@@ -104,6 +106,7 @@ impl Masters {
                 "raftTerm": own.raft_term,
                 "raftAppliedIndex": own.raft_applied_index,
                 "dbSizeBytes": own.db_size,
+                "settings": self.security.fingerprints(),
                 "snapshots": self.snapshots.as_ref().map(|report| report.borrow().clone()),
             },
         })

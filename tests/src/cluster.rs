@@ -255,6 +255,13 @@ impl Cluster {
         Ok(kube::Client::try_from(config)?)
     }
 
+    /// The same without credentials.
+    pub async fn anonymous_client(&self) -> Result<kube::Client> {
+        let mut config = self.client_config().await?;
+        (config.auth_info, config.default_retry) = (Default::default(), false);
+        Ok(kube::Client::try_from(config)?)
+    }
+
     async fn client_config(&self) -> Result<kube::Config> {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let kubeconfig = kube::config::Kubeconfig::read_from(self.kubeconfig())?;

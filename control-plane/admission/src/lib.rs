@@ -19,7 +19,9 @@ pub use interfaces::{
 };
 pub use metrics::AdmissionMetrics;
 pub use plugins::is_forbidden_node_label;
-pub use plugins::{AdmissionContext, DefaultTolerations, admission_plugins, run_quota_controller};
+pub use plugins::{
+    AdmissionContext, AdmissionOptions, DefaultTolerations, admission_plugins, run_quota_controller,
+};
 #[doc(hidden)]
 pub use plugins::{pod_api_reference, resource_quota};
 pub use recorder::{AuditLevel, RequestRecorder};

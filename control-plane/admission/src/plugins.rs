@@ -1,4 +1,4 @@
-//! The admission plugins that every cluster has, in upstream's order: one file and one row each.
+//! The admission plugins, in upstream's order: one file and one row each.
 //!
 //! They read the watch caches and decide. ResourceQuota has what it counts written along with the object.
 //! They know neither HTTP nor the store. Kinds that are not theirs pass them untouched.
@@ -6,21 +6,31 @@
 //! Upstream: `pkg/kubeapiserver/options/plugins.go`.
 
 mod activation;
+mod always_pull_images;
+mod anti_affinity;
 mod certificates;
 mod claim_resize;
 mod default_ingress_class;
 mod default_storage_class;
 mod default_tolerations;
 mod device_permissions;
+mod event_rate_limit;
 mod exempt;
 mod expression;
+mod extended_resource_toleration;
+mod external_ips;
+mod image_policy;
 mod limit_ranger;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
+mod options;
+mod owner_references;
 mod param_permissions;
+mod pod_node_selector;
 mod pod_resize;
 mod pod_security;
+mod pod_toleration_restriction;
 mod pod_topology_labels;
 mod policies;
 mod priority;
@@ -40,13 +50,14 @@ use api_machinery::{ObjectExt, Status};
 use auth::Authorization;
 use serde_json::{Value, json};
 
-use crate::interfaces::{Admission, Attributes, ObjectInterfaces};
+use crate::interfaces::{Admission, Attributes, ObjectInterfaces, Operation};
 use crate::metrics::AdmissionMetrics;
 use crate::webhook::WebhookServers;
 
 pub use default_tolerations::DefaultTolerations;
 pub use node_restriction::is_forbidden_node_label;
 pub use node_restriction::mirror_pod::api_reference as pod_api_reference;
+pub use options::AdmissionOptions;
 pub use resource_quota::run_quota_controller;
 
 /// What plugins are made from.
@@ -55,6 +66,7 @@ pub struct AdmissionContext {
     pub reader: Arc<dyn ObjectReader>,
     pub authorization: Authorization,
     pub default_tolerations: DefaultTolerations,
+    pub options: AdmissionOptions,
     pub interfaces: Arc<dyn ObjectInterfaces>,
     pub webhook_servers: Arc<WebhookServers>,
     pub metrics: AdmissionMetrics,
@@ -63,12 +75,13 @@ pub struct AdmissionContext {
 type Row = fn(&AdmissionContext) -> Arc<dyn Admission>;
 
 /// In the order in which they run.
-const PLUGINS: [Row; 28] = [
+const PLUGINS: [Row; 37] = [
     |c| {
         Arc::new(namespace_lifecycle::NamespaceLifecycle::new(
             c.reader.clone(),
         ))
     },
+    |_| Arc::new(anti_affinity::LimitPodHardAntiAffinityTopology),
     |c| {
         Arc::new(limit_ranger::LimitRanger {
             reader: c.reader.clone(),
@@ -86,9 +99,22 @@ const PLUGINS: [Row; 28] = [
         })
     },
     |_| Arc::new(taint_nodes::TaintNodesByCondition),
+    |_| Arc::new(always_pull_images::AlwaysPullImages),
+    |c| {
+        Arc::new(image_policy::ImagePolicyWebhook::new(
+            c.options.image_policy.clone(),
+        ))
+    },
     |c| {
         Arc::new(pod_security::PodSecurity {
+            configuration: c.options.pod_security.clone(),
             reader: c.reader.clone(),
+        })
+    },
+    |c| {
+        Arc::new(pod_node_selector::PodNodeSelector {
+            reader: c.reader.clone(),
+            configuration: c.options.node_selectors.clone(),
         })
     },
     |c| {
@@ -101,11 +127,29 @@ const PLUGINS: [Row; 28] = [
         Arc::new(default_tolerations::DefaultTolerationSeconds(defaults))
     },
     |c| {
+        Arc::new(pod_toleration_restriction::PodTolerationRestriction {
+            reader: c.reader.clone(),
+            configuration: c.options.tolerations.clone(),
+        })
+    },
+    |c| {
+        Arc::new(event_rate_limit::EventRateLimit::new(
+            &c.options.event_limits,
+        ))
+    },
+    |_| Arc::new(extended_resource_toleration::ExtendedResourceToleration),
+    |c| {
         Arc::new(default_storage_class::DefaultStorageClass {
             reader: c.reader.clone(),
         })
     },
     |_| Arc::new(storage_protection::StorageObjectInUseProtection),
+    |c| {
+        Arc::new(owner_references::OwnerReferencesPermissionEnforcement {
+            authorization: c.authorization.clone(),
+            interfaces: c.interfaces.clone(),
+        })
+    },
     |c| {
         Arc::new(claim_resize::PersistentVolumeClaimResize {
             reader: c.reader.clone(),
@@ -137,6 +181,7 @@ const PLUGINS: [Row; 28] = [
             reader: c.reader.clone(),
         })
     },
+    |_| Arc::new(external_ips::DenyServiceExternalIps),
     |c| {
         Arc::new(pod_topology_labels::PodTopologyLabels {
             reader: c.reader.clone(),
@@ -181,9 +226,38 @@ pub fn resource_quota(reader: Arc<dyn ObjectReader>) -> Arc<dyn Admission> {
     Arc::new(resource_quota::ResourceQuota::new(reader))
 }
 
-/// All plugins, in order.
+/// The plugins that are enabled, in order.
 pub fn admission_plugins(context: &AdmissionContext) -> Vec<Arc<dyn Admission>> {
-    PLUGINS.iter().map(|row| row(context)).collect()
+    let all = PLUGINS.iter().map(|row| row(context));
+    all.filter(|plugin| context.options.is_enabled(plugin.name()))
+        .collect()
+}
+
+/// Whether a request creates or updates this resource of the core group.
+fn writes(attributes: &Attributes, resource: &str) -> bool {
+    attributes.is("", resource)
+        && matches!(attributes.operation, Operation::Create | Operation::Update)
+}
+
+const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+
+fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    CONTAINER_LISTS
+        .into_iter()
+        .flat_map(|list| pod.list(&["spec", list]))
+}
+
+/// The namespace of a request, also if it was created just now.
+async fn namespace_of(
+    reader: &dyn ObjectReader,
+    attributes: &Attributes,
+) -> Result<Arc<Value>, Status> {
+    let name = &attributes.namespace;
+    let found = match reader.get("", "namespaces", "", name) {
+        None => reader.get_latest("", "namespaces", "", name).await?,
+        cached => cached,
+    };
+    found.ok_or_else(|| Status::not_found("", "namespaces", name))
 }
 
 /// The 403 of a plugin, about the object that the request is about.

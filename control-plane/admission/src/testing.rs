@@ -19,6 +19,7 @@ pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
         reader: objects.clone(),
         authorization: Authorization::new(objects.clone()),
         default_tolerations: Default::default(),
+        options: Default::default(),
         interfaces: Arc::new(NoResources),
         webhook_servers: Arc::new(WebhookServers::new(Arc::new(Dialer::new(objects.clone())))),
         metrics: Default::default(),

@@ -40,6 +40,7 @@ impl Authenticator for Everyone {
         &self,
         _: &HeaderMap,
         _: Option<&PeerCertificates>,
+        _: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
         Ok(Some(UserInfo::default()))
     }
@@ -51,8 +52,9 @@ impl Authorizer for Everyone {
     }
 }
 
+#[async_trait]
 impl Impersonation for Everyone {
-    fn impersonate(
+    async fn impersonate(
         &self,
         _: &UserInfo,
         _: &HeaderMap,
@@ -136,7 +138,7 @@ fn security() -> Result<SecurityParts, PkiError> {
     let config = SecurityConfig {
         cluster_domain: config.cluster_domain,
         server_url: "https://127.0.0.1:6443".into(),
-        anonymous: true,
+        options: Default::default(),
         default_tolerations: DefaultTolerations::default(),
     };
     SecurityParts::new(&pki?, config)

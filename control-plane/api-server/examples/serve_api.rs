@@ -21,6 +21,7 @@ impl Authenticator for Everyone {
         &self,
         _headers: &HeaderMap,
         _peer: Option<&PeerCertificates>,
+        _: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
         Ok(Some(UserInfo {
             name: "admin".into(),
@@ -36,8 +37,9 @@ impl Authorizer for Everyone {
     }
 }
 
+#[async_trait]
 impl Impersonation for Everyone {
-    fn impersonate(
+    async fn impersonate(
         &self,
         _user: &UserInfo,
         _headers: &HeaderMap,

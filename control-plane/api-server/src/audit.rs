@@ -2,7 +2,7 @@
 //! policy asks for.
 //!
 //! `policy` decides from what is known when a request's sender is; `record` tracks one request; `event` is the line;
-//! `log` writes. Requests never wait for the disk: lines go through a bounded queue, and what does not fit is counted.
+//! `log` writes and `webhook` sends. Requests never wait for the disk: lines go through a bounded queue, and what does not fit is counted.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/audit`.
 
@@ -10,6 +10,7 @@ mod event;
 mod log;
 mod policy;
 mod record;
+mod webhook;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,13 +24,15 @@ use log::Log;
 pub(crate) use log::LogWriter;
 use policy::Policy;
 pub use policy::PolicyError;
+pub use webhook::AuditWebhookConfig;
+use webhook::WebhookBackend;
 
 /// Where the audit log goes, and what is in it. The defaults are kube-apiserver's, but that it is on.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
     /// A Policy of `audit.k8s.io/v1`; without it writes from outside of this process and reads of Secrets are recorded.
     pub policy_file: Option<PathBuf>,
-    /// `-` is standard output.
+    /// `-` is standard output, and an empty one is no log.
     pub path: PathBuf,
     /// Megabytes at which the file is put aside.
     pub max_size_megabytes: u64,
@@ -37,6 +40,8 @@ pub struct AuditConfig {
     pub max_age_days: u64,
     /// Old files that are kept; 0 all.
     pub max_backups: usize,
+    /// Where the events go besides.
+    pub webhook: Option<AuditWebhookConfig>,
 }
 
 /// Why there can be no audit log.
@@ -114,6 +119,11 @@ impl Auditor {
             info,
             received,
         )))
+    }
+
+    /// It sends nothing until the caller runs it.
+    pub fn webhook(&self) -> Option<Arc<WebhookBackend>> {
+        self.0.log.webhook.clone()
     }
 
     /// Waits until everything that was recorded before is written.

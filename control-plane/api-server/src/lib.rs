@@ -40,7 +40,7 @@ mod storage;
 mod testing;
 
 pub use aggregator::Availability;
-pub use audit::{AuditConfig, AuditError, PolicyError};
+pub use audit::{AuditConfig, AuditError, AuditWebhookConfig, PolicyError};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
 pub use flow_control::InflightLimits;
 pub use handlers::allocation::allocations_of;
@@ -49,7 +49,9 @@ pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use registry::conversion::to_storage_version;
 pub use server::component_port::ComponentPort;
 pub use server::config::{Config, Inside, Security};
-pub use server::security::{SecurityConfig, SecurityParts, ensure_security_objects};
+pub use server::security::{
+    SecurityConfig, SecurityOptions, SecurityParts, ensure_security_objects,
+};
 pub use server::{ApiServer, StartError, TASK_FIX};
 pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError, InitialKeys};
 #[doc(hidden)]

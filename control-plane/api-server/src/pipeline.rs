@@ -146,7 +146,7 @@ impl Core {
         *classified = self.classify(&user, &info, received.in_process);
         let classified = classified.as_ref();
         span.record("user", user.name.as_str());
-        let decision = self.authorizer.authorize(&user, &info);
+        let decision = self.authorizer.authorize_async(&user, &info).await;
         if let Some(record) = record {
             record.decided(&decision);
             record.track(recorder.clone());
@@ -302,7 +302,7 @@ impl Core {
         }
         let found = self
             .authenticator
-            .authenticate(received.headers, peer)
+            .authenticate(received.headers, peer, info)
             .await;
         let found = found.and_then(|user| {
             user.map(Arc::new)
@@ -312,7 +312,8 @@ impl Core {
         let user = found?;
         let other = self
             .impersonation
-            .impersonate(&user, received.headers, info)?;
+            .impersonate(&user, received.headers, info)
+            .await?;
         if let (Some(record), Some(other)) = (record, &other) {
             record.set_impersonated_user(other);
         }

@@ -339,6 +339,13 @@ fn start_audit(
     tasks.spawn(check.keep_running(stop.clone(), move || {
         first.take().unwrap_or_else(|| writer.clone().spawn())
     }));
+    if let Some(webhook) = auditor.webhook() {
+        tasks.spawn(webhook.run(
+            health.clone(),
+            health.check("audit-webhook-sender", TASK_FIX),
+            stop.clone(),
+        ));
+    }
     Ok(Some(auditor))
 }
 

@@ -14,11 +14,12 @@ pub(crate) fn authentication(reader: Arc<Objects>) -> Authentication {
     let directory = tempfile::tempdir().expect("directory");
     let pki = pki(directory.path());
     let key = pki.token_keys();
-    let config = TokenConfig {
-        issuer: "https://i".into(),
-        audiences: vec!["https://i".into()],
-        jwks_uri: String::new(),
-    };
+    let config = TokenConfig::new("https://i", "", Default::default());
     let tokens = ServiceAccountTokens::new(config, key, reader.clone());
-    Authentication::new(pki.client_trust().expect("trust"), tokens, reader, true)
+    Authentication::new(
+        pki.client_trust().expect("trust"),
+        tokens,
+        reader,
+        Default::default(),
+    )
 }

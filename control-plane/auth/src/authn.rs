@@ -6,8 +6,13 @@
 //!
 //! Upstream: `pkg/kubeapiserver/authenticator`.
 
+mod configuration;
 mod impersonation;
+mod oidc;
+mod options;
 mod peer;
+mod token_file;
+mod webhook;
 mod websocket;
 
 use std::sync::Arc;
@@ -21,8 +26,14 @@ use jiff::Timestamp;
 use pki::{ClientTrust, PeerCertificate};
 
 use crate::identity::{Authenticator, PeerCertificates, UserInfo};
-use crate::tokens::{ServiceAccountTokens, TokenError, bootstrap_user};
+use crate::request_info::RequestInfo;
+use crate::tokens::{ServiceAccountTokens, TokenError, bootstrap_user, common_audiences};
+pub use configuration::{AuthenticationConfiguration, AuthenticationFlags};
+pub use oidc::{OidcError, signing_algorithms};
+pub use options::AuthenticationOptions;
 use peer::VerifiedPeers;
+pub use token_file::TokenFile;
+pub use webhook::TokenWebhook;
 pub use websocket::without_token;
 
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
@@ -39,8 +50,7 @@ struct Shared {
     peers: VerifiedPeers,
     tokens: ServiceAccountTokens,
     reader: Arc<dyn ObjectReader>,
-    /// Whether requests without credentials are let through to authorization.
-    anonymous: bool,
+    options: AuthenticationOptions,
 }
 
 impl Authentication {
@@ -48,44 +58,69 @@ impl Authentication {
         trust: ClientTrust,
         tokens: ServiceAccountTokens,
         reader: Arc<dyn ObjectReader>,
-        anonymous: bool,
+        options: AuthenticationOptions,
     ) -> Self {
         Self(Arc::new(Shared {
             peers: VerifiedPeers::new(trust),
             tokens,
             reader,
-            anonymous,
+            options,
         }))
     }
 
     /// Whose bearer token it is, and for which of `audiences` (empty: the API server's own) it is valid.
-    pub fn token(
+    pub async fn token(
         &self,
         token: &str,
         audiences: &[String],
         now: Timestamp,
     ) -> Result<(UserInfo, Vec<String>), TokenError> {
         let (mut user, audiences) = match self.0.tokens.authenticate(token, audiences, now) {
-            Some(response) => response?,
-            None => {
-                let own = self.0.tokens.audiences();
-                let good_for = if audiences.is_empty() { own } else { audiences };
-                let good_for = good_for
-                    .iter()
-                    .filter(|a| own.contains(a))
-                    .cloned()
-                    .collect();
-                (
-                    bootstrap_user(&*self.0.reader, token, now).ok_or(TokenError::Invalid)?,
-                    good_for,
-                )
+            // Other clusters may have the same issuer, and a webhook may know their tokens.
+            None | Some(Err(TokenError::Invalid)) => {
+                Box::pin(self.other_token(token, audiences, now)).await?
             }
+            Some(response) => response?,
         };
-        add_group(&mut user, AUTHENTICATED);
+        if user.name != ANONYMOUS && !user.is_in_group(UNAUTHENTICATED) {
+            add_group(&mut user, AUTHENTICATED);
+        }
         Ok((user, audiences))
     }
 
-    fn find(
+    /// A token of no service account. It is for the API server's own audiences, unless the webhook names others.
+    async fn other_token(
+        &self,
+        token: &str,
+        target: &[String],
+        now: Timestamp,
+    ) -> Result<(UserInfo, Vec<String>), TokenError> {
+        let own = self.0.tokens.audiences();
+        let target = if target.is_empty() { own } else { target };
+        let (user, named) = match (self.local_user(token, now).await, &self.0.options.webhook) {
+            (Err(_), Some(webhook)) => webhook.authenticate(token, target).await?,
+            (user, _) => (user?, Vec::new()),
+        };
+        Ok((
+            user,
+            common_audiences(if named.is_empty() { own } else { &named }, target)?,
+        ))
+    }
+
+    async fn local_user(&self, token: &str, now: Timestamp) -> Result<UserInfo, TokenError> {
+        let Shared {
+            options, reader, ..
+        } = &*self.0;
+        let listed = options.token_file.get().user(token);
+        match listed.or_else(|| bootstrap_user(&**reader, token, now)) {
+            Some(user) => Ok(user),
+            None => oidc::authenticate(&options.configuration.get().jwt, token, now)
+                .await?
+                .ok_or(TokenError::Invalid),
+        }
+    }
+
+    async fn find(
         &self,
         headers: &HeaderMap,
         peer: Option<&PeerCertificates>,
@@ -110,7 +145,7 @@ impl Authentication {
             PeerCertificate::None => {}
         }
         match bearer_token(headers) {
-            Ok(Some(token)) => match self.token(&token, &[], now) {
+            Ok(Some(token)) => match self.token(&token, &[], now).await {
                 Ok((user, _)) => return Ok(Some(user)),
                 Err(error) => rejected = Some(error.to_string()),
             },
@@ -165,10 +200,13 @@ impl Authenticator for Authentication {
         &self,
         headers: &HeaderMap,
         peer: Option<&PeerCertificates>,
+        info: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
-        match self.find(headers, peer)? {
+        match self.find(headers, peer).await? {
             Some(user) => Ok(Some(user)),
-            None if self.0.anonymous => Ok(Some(anonymous())),
+            None if self.0.options.configuration.get().allows_anonymous(info) => {
+                Ok(Some(anonymous()))
+            }
             None => Err(Status::unauthorized("Unauthorized")),
         }
     }

@@ -1,23 +1,38 @@
-//! Authorization: the superuser's group, then the node authorizer, then RBAC; the first opinion counts.
+//! Authorization: the superuser's group, then the configured authorizers (Node and RBAC by default); the first opinion counts.
 //!
-//! Everything is decided from memory. `AccessQuery` is upstream's `authorizer.Attributes` (review kinds and checks inside
+//! Only webhooks make a caller wait. `AccessQuery` is upstream's `authorizer.Attributes` (review kinds and checks inside
 //! the server ask with verbs that no URL has); the pipeline's [`RequestInfo`] is turned into one.
 //!
 //! Upstream: `pkg/kubeapiserver/authorizer`.
 
+mod configuration;
 mod node;
+mod review;
+mod webhook;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use api_client::ObjectReader;
 use api_machinery::{DeniedRequest, Status};
+use async_trait::async_trait;
+use config_files::Reloadable;
+use futures::FutureExt;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
+use self::configuration::Mode;
 use self::node::NodeAuthorizer;
 use crate::identity::{Authorizer, Decision, UserInfo, Verdict};
 use crate::rbac::{PolicyRule, Rbac};
 use crate::request_info::RequestInfo;
 
+pub use self::configuration::AuthorizationConfiguration;
 pub use self::node::node_name;
+pub use self::webhook::WebhookAuthorizer;
+
+/// Threads that may wait for a webhook at once.
+static BLOCKED_THREADS: Semaphore = Semaphore::const_new(128);
 
 /// The group that may do everything.
 pub const SUPERUSERS: &str = "system:masters";
@@ -40,6 +55,7 @@ pub struct AccessQuery<'a> {
     pub path: &'a str,
     /// The field selector of a list or watch; empty if there is none.
     pub field_selector: &'a str,
+    pub label_selector: &'a str,
 }
 
 impl<'a> AccessQuery<'a> {
@@ -56,6 +72,7 @@ impl<'a> AccessQuery<'a> {
             name: &info.name,
             path: &info.path,
             field_selector: &info.field_selector,
+            label_selector: &info.label_selector,
         }
     }
 }
@@ -65,6 +82,7 @@ impl<'a> AccessQuery<'a> {
 pub struct Authorization {
     node: Arc<NodeAuthorizer>,
     rbac: Rbac,
+    configuration: Reloadable<AuthorizationConfiguration>,
 }
 
 impl Authorization {
@@ -72,6 +90,14 @@ impl Authorization {
         Self {
             node: Arc::new(NodeAuthorizer::new(reader.clone())),
             rbac: Rbac::new(reader),
+            configuration: Reloadable::default(),
+        }
+    }
+
+    pub fn with_configuration(self, configuration: Reloadable<AuthorizationConfiguration>) -> Self {
+        Self {
+            configuration,
+            ..self
         }
     }
 
@@ -79,34 +105,54 @@ impl Authorization {
         &self.rbac
     }
 
-    /// Allows, or says why there is no opinion; reasons are joined as upstream joins them.
-    pub fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
+    /// The first opinion, or why there is none; reasons are joined as upstream joins them.
+    pub async fn decide_async(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
         if user.is_in_group(SUPERUSERS) {
             return Decision::allow("");
         }
-        let node = self.node.decide(user, query);
-        if node.verdict != Verdict::NoOpinion {
-            return node;
-        }
-        let mut rbac = self.rbac.decide(user, query);
-        if rbac.verdict == Verdict::NoOpinion && !node.reason.is_empty() {
-            rbac.reason = if rbac.reason.is_empty() {
-                node.reason
-            } else {
-                format!("{}\n{}", node.reason, rbac.reason)
+        let mut reasons = Vec::new();
+        for mode in &self.configuration.get().0 {
+            let decision = match mode {
+                Mode::Node => self.node.decide(user, query),
+                Mode::Rbac => self.rbac.decide(user, query),
+                Mode::Webhook(webhook) => Box::pin(webhook.decide(user, query)).await,
             };
+            if decision.verdict != Verdict::NoOpinion {
+                return decision;
+            }
+            reasons.extend(Some(decision.reason).filter(|reason| !reason.is_empty()));
         }
-        rbac
+        Decision::no_opinion(reasons.join("\n"))
+    }
+
+    /// The same for callers that cannot await, such as CEL expressions. While a webhook is asked the thread blocks, and its
+    /// other tasks move to another one (docs/adr/0083).
+    pub fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
+        let mut decision = pin!(self.decide_async(user, query));
+        if let Some(known) = decision.as_mut().now_or_never() {
+            return known;
+        }
+        let Ok(_thread) = BLOCKED_THREADS.try_acquire() else {
+            return Decision::deny("too many requests are waiting for an authorization webhook");
+        };
+        tokio::task::block_in_place(|| Handle::current().block_on(decision))
     }
 
     /// `Ok` or upstream's 403.
     pub fn require(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Result<(), Status> {
-        let decision = self.decide(user, query);
-        if decision.is_allowed() {
-            Ok(())
-        } else {
-            Err(denied(user, query, &decision.reason))
+        outcome(user, query, &self.decide(user, query))
+    }
+
+    /// `Ok`, or the 403 of the first query that is not allowed.
+    pub(crate) async fn require_all(
+        &self,
+        user: &UserInfo,
+        queries: &[AccessQuery<'_>],
+    ) -> Result<(), Status> {
+        for query in queries {
+            outcome(user, query, &self.decide_async(user, query).await)?;
         }
+        Ok(())
     }
 
     /// The rules that can be listed for a user, and why the list may be incomplete.
@@ -121,13 +167,28 @@ impl Authorization {
                 "node authorizer does not support user rule resolution".into(),
             );
         }
+        if self.configuration.get().has_webhook() {
+            errors.push("webhook authorizer does not support user rule resolution".into());
+        }
         (rules, errors)
     }
 }
 
+#[async_trait]
 impl Authorizer for Authorization {
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
         self.decide(user, &AccessQuery::of(info))
+    }
+
+    async fn authorize_async(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
+        self.decide_async(user, &AccessQuery::of(info)).await
+    }
+}
+
+fn outcome(user: &UserInfo, query: &AccessQuery<'_>, decision: &Decision) -> Result<(), Status> {
+    match decision.is_allowed() {
+        true => Ok(()),
+        false => Err(denied(user, query, &decision.reason)),
     }
 }
 

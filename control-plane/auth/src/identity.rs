@@ -43,6 +43,7 @@ pub trait Authenticator: Send + Sync + 'static {
         &self,
         headers: &HeaderMap,
         peer: Option<&PeerCertificates>,
+        info: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status>;
 }
 
@@ -90,18 +91,25 @@ impl Decision {
     }
 }
 
-/// Decides whether a user may do what a request asks. Decides from memory, without waiting.
+/// Decides whether a user may do what a request asks.
+#[async_trait]
 pub trait Authorizer: Send + Sync + 'static {
+    /// Blocks while a webhook is asked: for further checks of a request that is already authorized.
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision;
+
+    async fn authorize_async(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
+        self.authorize(user, info)
+    }
 }
 
 /// Acting as someone else (`kubectl --as`).
+#[async_trait]
 pub trait Impersonation: Send + Sync + 'static {
     /// The user that the headers ask to be for a request; `None` where they do not ask.
     ///
     /// # Errors
     /// 403 where `user` may not.
-    fn impersonate(
+    async fn impersonate(
         &self,
         user: &UserInfo,
         headers: &HeaderMap,

@@ -32,6 +32,7 @@ pub struct RequestInfo {
     pub rest: String,
     /// The field selector of a list or watch, as it was sent: authorizers may allow only a part of a resource.
     pub field_selector: String,
+    pub label_selector: String,
     /// Whether the resource is below `/namespaces/NAMESPACE/`. A namespace itself is not, though `namespace` is its name.
     pub in_namespace: bool,
     /// Whether the path leads to one object. A name that only a field selector asks for is no part of the path.
@@ -121,10 +122,14 @@ impl RequestInfo {
                 self.name = selected_name(query).unwrap_or_default();
             }
             if matches!(self.verb, "list" | "watch" | "deletecollection") {
-                self.field_selector = query_values(query, "fieldSelector")
-                    .next()
-                    .unwrap_or_default()
-                    .into_owned();
+                let first = |name| {
+                    query_values(query, name)
+                        .next()
+                        .unwrap_or_default()
+                        .into_owned()
+                };
+                self.field_selector = first("fieldSelector");
+                self.label_selector = first("labelSelector");
             }
         }
     }

@@ -6,6 +6,7 @@
 //! Upstream: `pkg/serviceaccount`.
 
 mod bootstrap;
+mod config;
 mod legacy;
 mod request;
 mod verify;
@@ -14,41 +15,12 @@ use std::sync::Arc;
 
 use api_client::ObjectReader;
 use pki::TokenKeys;
-use serde_json::{Value, json};
 
 pub(crate) use bootstrap::bootstrap_user;
+pub use config::{ServiceAccountOptions, TokenConfig};
 pub use legacy::LegacyToken;
 pub use verify::TokenError;
-pub(crate) use verify::service_account_groups;
-
-/// How tokens are issued.
-#[derive(Clone, Debug)]
-pub struct TokenConfig {
-    /// `https://kubernetes.default.svc.cluster.local` unless configured.
-    pub issuer: String,
-    /// The audiences that the API server accepts; the first is the default of a TokenRequest.
-    pub audiences: Vec<String>,
-    /// Where others find the key set, e.g. `https://192.0.2.7:6443/openid/v1/jwks`.
-    pub jwks_uri: String,
-}
-
-impl TokenConfig {
-    /// `/.well-known/openid-configuration`.
-    pub fn openid_configuration(&self, keys: &TokenKeys) -> Value {
-        json!({
-            "issuer": self.issuer,
-            "jwks_uri": self.jwks_uri,
-            "response_types_supported": ["id_token"],
-            "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": keys.algorithm_names(),
-        })
-    }
-
-    /// `/openid/v1/jwks`.
-    pub fn key_set(keys: &TokenKeys) -> Value {
-        json!({"keys": keys.jwks()})
-    }
-}
+pub(crate) use verify::{common_audiences, service_account_groups};
 
 /// The service-account tokens of this cluster. Cheap to clone.
 #[derive(Clone)]
@@ -71,9 +43,13 @@ impl ServiceAccountTokens {
         }))
     }
 
-    /// The audiences of the API server.
+    /// The audiences that the API server accepts.
     pub(crate) fn audiences(&self) -> &[String] {
-        &self.0.config.audiences
+        &self.0.config.accepted_audiences
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &TokenKeys> {
+        self.0.config.keys(&self.0.keys)
     }
 }
 

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use parking_lot::RwLock;
-use rcgen::{KeyPair, PublicKeyData};
+use rcgen::{KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
@@ -34,11 +34,21 @@ pub enum KeyError {
     Unusable(#[from] jsonwebtoken::errors::Error),
     #[error("there is no service-account key")]
     None,
+    #[error("a public key cannot sign: give the private key")]
+    Public,
 }
 
 /// The current keys. Cheap to clone; all clones see a change.
 #[derive(Clone)]
 pub struct TokenKeys(Arc<ArcSwap<KeySet>>);
+
+impl std::fmt::Debug for TokenKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list()
+            .entries(self.jwks().iter().map(|key| &key["kid"]))
+            .finish()
+    }
+}
 
 /// Keys, and the tokens that they have verified.
 struct KeySet {
@@ -65,7 +75,7 @@ impl KeySet {
 }
 
 impl TokenKeys {
-    /// From private keys in PEM, the one that signs first.
+    /// From keys in PEM, the one that signs first. Public keys only verify.
     ///
     /// # Errors
     /// When one cannot be used.
@@ -164,7 +174,8 @@ impl VerifiedTokens {
 struct SigningKey {
     algorithm: Algorithm,
     header: Header,
-    signing: EncodingKey,
+    /// None for a public key.
+    signing: Option<EncodingKey>,
     verifying: DecodingKey,
     validation: Validation,
     jwk: Value,
@@ -174,6 +185,9 @@ struct SigningKey {
 impl SigningKey {
     /// From PEM: PKCS#8, or PKCS#1 for RSA.
     fn from_pem(pem: &str) -> Result<Self, KeyError> {
+        if pem.contains("BEGIN PUBLIC KEY") {
+            return Self::from_public_pem(pem);
+        }
         let pair = KeyPair::from_pem(pem)?;
         let public_pem = pair.public_key_pem();
         let is_ec = pair.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256);
@@ -192,7 +206,29 @@ impl SigningKey {
                 DecodingKey::from_rsa_pem(public_pem.as_bytes())?,
             )
         };
-        let public = pair.subject_public_key_info();
+        Self::new(
+            algorithm,
+            Some(signing),
+            verifying,
+            pair.subject_public_key_info(),
+        )
+    }
+
+    fn from_public_pem(pem: &str) -> Result<Self, KeyError> {
+        let public = SubjectPublicKeyInfo::from_pem(pem)?;
+        let (algorithm, verifying) = match public.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256 {
+            true => (Algorithm::ES256, DecodingKey::from_ec_pem(pem.as_bytes())?),
+            false => (Algorithm::RS256, DecodingKey::from_rsa_pem(pem.as_bytes())?),
+        };
+        Self::new(algorithm, None, verifying, public.subject_public_key_info())
+    }
+
+    fn new(
+        algorithm: Algorithm,
+        signing: Option<EncodingKey>,
+        verifying: DecodingKey,
+        public: Vec<u8>,
+    ) -> Result<Self, KeyError> {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &public);
         let id = URL_SAFE_NO_PAD.encode(digest);
         let mut jwk = Jwk::from_decoding_key(&verifying, Some(algorithm))?;
@@ -229,7 +265,8 @@ impl SigningKey {
     }
 
     fn sign(&self, claims: &impl Serialize) -> Result<String, KeyError> {
-        Ok(jsonwebtoken::encode(&self.header, claims, &self.signing)?)
+        let key = self.signing.as_ref().ok_or(KeyError::Public)?;
+        Ok(jsonwebtoken::encode(&self.header, claims, key)?)
     }
 
     /// The claims, if the signature is ours.

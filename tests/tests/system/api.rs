@@ -8,6 +8,7 @@ mod custom_resources;
 mod device_allocation;
 mod input_files;
 mod kube_client;
+mod logins;
 mod metadata_owners;
 mod priority_and_fairness;
 mod protobuf_client;

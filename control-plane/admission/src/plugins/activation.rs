@@ -198,6 +198,7 @@ impl Authorizer for CelAuthorizer<'_> {
                 namespace: &target.namespace,
                 name: &target.name,
                 field_selector: &target.field_selector,
+                label_selector: &target.label_selector,
                 ..AccessQuery::default()
             },
         };

@@ -8,7 +8,7 @@ use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Status, StatusCause};
 use async_trait::async_trait;
 
-use super::forbid;
+use super::{forbid, namespace_of};
 use crate::interfaces::{Admission, Attributes, Operation};
 
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -54,14 +54,7 @@ impl Admission for NamespaceLifecycle {
             };
         }
         let name = &attributes.namespace;
-        let namespace = match self.reader.get("", "namespaces", "", name) {
-            Some(namespace) => namespace,
-            None => self
-                .reader
-                .get_latest("", "namespaces", "", name)
-                .await?
-                .ok_or_else(|| Status::not_found("", "namespaces", name))?,
-        };
+        let namespace = namespace_of(&*self.reader, attributes).await?;
         if namespace.text(&["status", "phase"]) != "Terminating" {
             return Ok(());
         }

@@ -1,12 +1,12 @@
 //! PodSecurity: the Pod Security Standards, as the labels `pod-security.kubernetes.io/*` of a namespace ask for them.
 //!
 //! `enforce` refuses pods; `warn` (the same level unless set) warns the user, also about the templates of workloads.
-//! Without labels everything is allowed, as upstream. The checks are those of the newest version, whichever a label
-//! names.
+//! `audit` annotates the audit log. Without labels the configuration's defaults apply, and without those everything is allowed.
 //!
 //! Upstream: `staging/src/k8s.io/pod-security-admission/admission`.
 
 mod checks;
+mod configuration;
 mod policy;
 
 use std::collections::{BTreeMap, HashSet};
@@ -19,7 +19,9 @@ use serde_json::Value;
 
 use super::forbid;
 use crate::interfaces::{Admission, Attributes, Operation};
+use crate::recorder::AuditLevel;
 use checks::{Violation, violations};
+pub(super) use configuration::Configuration;
 use policy::{Level, Policy};
 
 /// Pods that are looked at when a namespace becomes stricter.
@@ -56,42 +58,85 @@ const NO_POD: [&str; 8] = [
 
 pub(super) struct PodSecurity {
     pub(super) reader: Arc<dyn ObjectReader>,
+    pub(super) configuration: Configuration,
+}
+
+/// What is wrong with a pod under a policy.
+fn violation(policy: Policy, pod: &Value) -> Option<String> {
+    let found: Vec<String> = violations(policy, pod)
+        .iter()
+        .map(Violation::to_string)
+        .collect();
+    (!found.is_empty()).then(|| {
+        let policy = go_quote(&policy.to_string());
+        format!("PodSecurity {policy}: {}", found.join(", "))
+    })
 }
 
 impl PodSecurity {
-    fn policy(&self, namespace: &str, mode: &str) -> Policy {
-        let namespace = self.reader.get("", "namespaces", "", namespace);
-        namespace.map_or_else(Policy::default, |namespace| Policy::of(&namespace, mode))
-    }
-
-    /// What is wrong with the pod of a write under a mode's policy.
-    fn violation(&self, attributes: &Attributes, mode: &str) -> Option<String> {
-        let pod = pod_of(attributes)?;
-        let policy = self.policy(&attributes.namespace, mode);
-        let found = violations(policy.level, pod);
-        let found: Vec<String> = found.iter().map(Violation::to_string).collect();
-        (!found.is_empty()).then(|| {
-            let policy = go_quote(&policy.to_string());
-            format!("PodSecurity {policy}: {}", found.join(", "))
-        })
+    /// Enforces on pods; warns and audits for templates too.
+    fn evaluate(&self, attributes: &Attributes, pod: &Value) -> Result<(), Status> {
+        let recorder = &attributes.recorder;
+        let Configuration {
+            defaults,
+            exemptions,
+        } = &self.configuration;
+        if let Some(reason) = exemptions.reason(&attributes.namespace, &attributes.user.name, pod) {
+            recorder.annotate(
+                AuditLevel::Metadata,
+                "pod-security.kubernetes.io/exempt",
+                || reason.into(),
+            );
+            return Ok(());
+        }
+        let namespace = self.reader.get("", "namespaces", "", &attributes.namespace);
+        let policies = namespace.map_or(*defaults, |namespace| defaults.in_namespace(&namespace));
+        if let Some(found) = violation(policies.audit, pod) {
+            let key = "pod-security.kubernetes.io/audit-violations";
+            recorder.annotate(AuditLevel::Metadata, key, || {
+                format!("would violate {found}")
+            });
+        }
+        if attributes.resource == "pods" {
+            let key = "pod-security.kubernetes.io/enforce-policy";
+            recorder.annotate(AuditLevel::Metadata, key, || policies.enforce.to_string());
+            if let Some(found) = violation(policies.enforce, pod) {
+                return Err(forbid(attributes, format!("violates {found}")));
+            }
+        }
+        if let Some(found) = violation(policies.warn, pod) {
+            recorder.warn(format!("would violate {found}"));
+        }
+        Ok(())
     }
 
     /// Warnings about pods that a namespace's new policy would not let in.
     fn existing(&self, namespace: &Value, old: &Value) -> Vec<String> {
-        let (new, old) = (Policy::of(namespace, "enforce"), Policy::of(old, "enforce"));
+        let Configuration {
+            defaults,
+            exemptions,
+        } = &self.configuration;
+        let [new, old] = [namespace, old].map(|one| defaults.in_namespace(one).enforce);
         if new == old
             || new.level == Level::Privileged
-            || (new.version == old.version && new.level < old.level)
+            || (new.minor == old.minor && new.level < old.level)
         {
             return Vec::new();
         }
-        let pods = self.reader.list("", "pods", Some(namespace.name()));
+        if exemptions
+            .reason(namespace.name(), "", &Value::Null)
+            .is_some()
+        {
+            return vec![format!(
+                "namespace {} is exempt from Pod Security, and the policy (enforce={new}) will be ignored",
+                go_quote(namespace.name())
+            )];
+        }
+        let mut pods = self.reader.list("", "pods", Some(namespace.name()));
+        pods.retain(|pod| exemptions.reason("", "", pod).is_none());
         let mut by_reason: BTreeMap<String, (String, usize)> = BTreeMap::new();
         for pod in pods.iter().take(EXISTING_PODS_LIMIT) {
-            let reasons: Vec<String> = violations(new.level, pod)
-                .into_iter()
-                .map(|v| v.reason)
-                .collect();
+            let reasons: Vec<String> = violations(new, pod).into_iter().map(|v| v.reason).collect();
             if !reasons.is_empty() {
                 by_reason
                     .entry(reasons.join(", "))
@@ -174,13 +219,13 @@ impl Admission for PodSecurity {
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        if attributes.resource == "namespaces" {
-            if let (Some(namespace), Some(old)) = (&attributes.object, &attributes.old) {
-                let warnings = self.existing(namespace, old).into_iter();
-                warnings.for_each(|sentence| attributes.recorder.warn(sentence));
-            }
-        } else if let Some(warning) = self.violation(attributes, "warn") {
-            attributes.recorder.warn(format!("would violate {warning}"));
+        if let ("namespaces", Some(namespace), Some(old)) = (
+            attributes.resource.as_str(),
+            &attributes.object,
+            &attributes.old,
+        ) {
+            let warnings = self.existing(namespace, old).into_iter();
+            warnings.for_each(|sentence| attributes.recorder.warn(sentence));
         }
         Ok(())
     }
@@ -201,11 +246,7 @@ impl Admission for PodSecurity {
                 }
                 Err(Status::invalid("", "Namespace", namespace.name(), &errors))
             }
-            "pods" => match self.violation(attributes, "enforce") {
-                Some(reason) => Err(forbid(attributes, format!("violates {reason}"))),
-                None => Ok(()),
-            },
-            _ => Ok(()),
+            _ => pod_of(attributes).map_or(Ok(()), |pod| self.evaluate(attributes, pod)),
         }
     }
 }
@@ -225,10 +266,16 @@ mod tests {
         ] {
             let mut pod = json!({"spec": said});
             pod["spec"]["containers"] = json!([{"name": "c", "securityContext": {"runAsUser": 0}}]);
-            let reasons: Vec<String> = violations(Level::Restricted, &pod)
-                .into_iter()
-                .map(|violation| violation.reason)
-                .collect();
+            let reasons: Vec<String> = violations(
+                Policy {
+                    level: Level::Restricted,
+                    minor: None,
+                },
+                &pod,
+            )
+            .into_iter()
+            .map(|violation| violation.reason)
+            .collect();
             let expect = [
                 "allowPrivilegeEscalation != false",
                 "unrestricted capabilities",

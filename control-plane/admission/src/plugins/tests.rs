@@ -2,6 +2,7 @@
 
 mod mountable_secrets;
 mod nodes;
+mod optional;
 mod permissions;
 
 use api_client::fake::Objects;

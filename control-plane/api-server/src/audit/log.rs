@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, oneshot};
 
+use super::webhook::WebhookBackend;
 use super::{AuditConfig, AuditCounters, AuditError};
 
 /// Lines that wait for the disk, as in upstream's batch mode.
@@ -41,6 +42,7 @@ pub(super) struct Log {
     /// Of the lines in the queue.
     bytes: Arc<AtomicUsize>,
     counters: AuditCounters,
+    pub(super) webhook: Option<Arc<WebhookBackend>>,
 }
 
 impl Log {
@@ -60,11 +62,16 @@ impl Log {
             bytes: bytes.clone(),
             errors: counters.errors.clone(),
         };
+        let webhook = config
+            .webhook
+            .clone()
+            .map(|config| Arc::new(WebhookBackend::new(config, counters.clone())));
         Ok((
             Self {
                 queue,
                 bytes,
                 counters,
+                webhook,
             },
             writer,
         ))
@@ -73,6 +80,9 @@ impl Log {
     /// Takes a line with its line feed.
     pub(super) fn write(&self, line: Vec<u8>) {
         self.counters.events.inc();
+        if let Some(webhook) = &self.webhook {
+            webhook.push(&line);
+        }
         let length = line.len();
         let waiting = self.bytes.fetch_add(length, Ordering::Relaxed);
         // An empty queue takes any line.
@@ -166,12 +176,16 @@ fn write(
 }
 
 enum Output {
+    None,
     Standard,
     File(LogFile),
 }
 
 impl Output {
     fn open(config: &AuditConfig) -> io::Result<Self> {
+        if config.path.as_os_str().is_empty() {
+            return Ok(Self::None);
+        }
         if config.path == Path::new("-") {
             return Ok(Self::Standard);
         }
@@ -185,6 +199,7 @@ impl Output {
 
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         match self {
+            Self::None => Ok(()),
             Self::Standard => {
                 let mut output = io::stdout().lock();
                 output.write_all(lines)?;
@@ -301,6 +316,7 @@ mod tests {
             max_size_megabytes: 1,
             max_age_days: 0,
             max_backups: 2,
+            webhook: None,
         };
         for day in 1..=3 {
             let old = directory

@@ -22,18 +22,6 @@ pub struct Reviews {
     authorization: Authorization,
 }
 
-type Handler = fn(&Reviews, &UserInfo, &str, &Value) -> StatusResult<Value>;
-
-/// One row per kind.
-const HANDLERS: [(&str, Handler); 6] = [
-    ("SubjectAccessReview", access::subject),
-    ("SelfSubjectAccessReview", access::own),
-    ("LocalSubjectAccessReview", access::local),
-    ("SelfSubjectRulesReview", own_rules),
-    ("SelfSubjectReview", own_identity),
-    ("TokenReview", token),
-];
-
 impl Reviews {
     pub fn new(authentication: Authentication, authorization: Authorization) -> Self {
         Self {
@@ -43,23 +31,29 @@ impl Reviews {
     }
 
     /// Evaluates the review `object` of `user`: the same object with its status. `namespace` is that of the request.
-    pub fn create(
+    pub async fn create(
         &self,
         user: &UserInfo,
         namespace: &str,
         kind: &str,
         mut object: Value,
     ) -> StatusResult<Value> {
-        let (_, handler) = HANDLERS
-            .iter()
-            .find(|(name, _)| *name == kind)
-            .ok_or_else(|| Status::internal_error(format!("{kind} is not a review kind")))?;
-        object["status"] = handler(self, user, namespace, &object)?;
+        object["status"] = match kind {
+            "SubjectAccessReview" => access::subject(self, &object).await,
+            "SelfSubjectAccessReview" => access::own(self, user, &object).await,
+            "LocalSubjectAccessReview" => access::local(self, namespace, &object).await,
+            "SelfSubjectRulesReview" => own_rules(self, user, &object),
+            "SelfSubjectReview" => Ok(json!({"userInfo": user_value(user)})),
+            "TokenReview" => token(self, &object).await,
+            _ => Err(Status::internal_error(format!(
+                "{kind} is not a review kind"
+            ))),
+        }?;
         Ok(object)
     }
 }
 
-fn own_rules(reviews: &Reviews, user: &UserInfo, _: &str, object: &Value) -> StatusResult<Value> {
+fn own_rules(reviews: &Reviews, user: &UserInfo, object: &Value) -> StatusResult<Value> {
     let namespace = object.text(&["spec", "namespace"]);
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
@@ -94,11 +88,7 @@ fn own_rules(reviews: &Reviews, user: &UserInfo, _: &str, object: &Value) -> Sta
     Ok(status)
 }
 
-fn own_identity(_: &Reviews, user: &UserInfo, _: &str, _: &Value) -> StatusResult<Value> {
-    Ok(json!({"userInfo": user_value(user)}))
-}
-
-fn token(reviews: &Reviews, _: &UserInfo, _: &str, object: &Value) -> StatusResult<Value> {
+async fn token(reviews: &Reviews, object: &Value) -> StatusResult<Value> {
     let token = object.text(&["spec", "token"]);
     if token.is_empty() {
         return Err(Status::bad_request(
@@ -111,6 +101,7 @@ fn token(reviews: &Reviews, _: &UserInfo, _: &str, object: &Value) -> StatusResu
         match reviews
             .authentication
             .token(token, &audiences, Timestamp::now())
+            .await
         {
             Ok((user, good_for)) => {
                 json!({"authenticated": true, "user": user_value(&user), "audiences": good_for})

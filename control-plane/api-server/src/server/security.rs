@@ -7,9 +7,16 @@ mod objects;
 
 use std::sync::Arc;
 
-use admission::{AdmissionContext, DefaultTolerations, WebhookServers, admission_plugins};
+use admission::{
+    AdmissionContext, AdmissionOptions, DefaultTolerations, WebhookServers, admission_plugins,
+};
 use api_client::Client;
-use auth::{Authentication, Authorization, ServiceAccountTokens, TokenConfig};
+use auth::{
+    Authentication, AuthenticationOptions, Authorization, AuthorizationConfiguration,
+    ServiceAccountOptions, ServiceAccountTokens, TokenConfig,
+};
+use config_files::Reloadable;
+use health::Health;
 use pki::{ClientTrust, Pki, PkiError, TokenKeys};
 
 use crate::controllers::bootstrap::itself;
@@ -21,6 +28,25 @@ use crate::server::config::{Inside, Security};
 
 pub use objects::ensure_security_objects;
 
+/// What an operator configures. The default is a server without flags.
+#[derive(Clone, Debug, Default)]
+pub struct SecurityOptions {
+    pub authentication: AuthenticationOptions,
+    pub authorization: Reloadable<AuthorizationConfiguration>,
+    pub service_accounts: ServiceAccountOptions,
+    pub admission: AdmissionOptions,
+}
+
+impl SecurityOptions {
+    /// Reloads files and issuers' keys, and reports what fails. Never returns.
+    pub async fn maintain(&self, health: &Health) {
+        tokio::join!(
+            self.authentication.maintain(health),
+            AuthorizationConfiguration::maintain(&self.authorization, health)
+        );
+    }
+}
+
 /// The cluster's security settings.
 #[derive(Clone, Debug)]
 pub struct SecurityConfig {
@@ -28,8 +54,7 @@ pub struct SecurityConfig {
     pub cluster_domain: String,
     /// `https://HOST:PORT` under which clients reach this server.
     pub server_url: String,
-    /// Whether requests without credentials reach authorization (which lets them see health, version and cluster-info).
-    pub anonymous: bool,
+    pub options: SecurityOptions,
     pub default_tolerations: DefaultTolerations,
 }
 
@@ -56,7 +81,7 @@ impl SecurityParts {
     /// The documents by which others verify this cluster's tokens: path and JSON.
     pub fn openid_documents(&self) -> [(&'static str, Document); 2] {
         let (config, keys) = (self.token_config(), self.keys.clone());
-        let published = self.keys.clone();
+        let (same, published) = (config.clone(), keys.clone());
         [
             (
                 "/.well-known/openid-configuration",
@@ -64,7 +89,7 @@ impl SecurityParts {
             ),
             (
                 "/openid/v1/jwks",
-                Box::new(move || TokenConfig::key_set(&published)),
+                Box::new(move || same.key_set(&published)),
             ),
         ]
     }
@@ -74,12 +99,11 @@ impl SecurityParts {
             "https://kubernetes.default.svc.{}",
             self.config.cluster_domain
         );
-        let jwks_uri = format!("{}/openid/v1/jwks", self.config.server_url);
-        TokenConfig {
-            audiences: vec![issuer.clone()],
-            issuer,
-            jwks_uri,
-        }
+        TokenConfig::new(
+            &issuer,
+            &self.config.server_url,
+            self.config.options.service_accounts.clone(),
+        )
     }
 
     /// Builds security on top of the caches.
@@ -88,12 +112,14 @@ impl SecurityParts {
         let reader = inside.reader;
         let tokens = ServiceAccountTokens::new(self.token_config(), self.keys, reader.clone());
         tokens.track_legacy_tokens(Client::new(inside.backend, itself()));
-        let authorization = Authorization::new(reader.clone());
+        let options = self.config.options;
+        let authorization =
+            Authorization::new(reader.clone()).with_configuration(options.authorization);
         let authentication = Authentication::new(
             self.trust,
             tokens.clone(),
             reader.clone(),
-            self.config.anonymous,
+            options.authentication,
         );
         let context = AdmissionContext {
             webhook_servers: Arc::new(WebhookServers::new(inside.dialer)),
@@ -102,6 +128,7 @@ impl SecurityParts {
             reader,
             authorization: authorization.clone(),
             default_tolerations,
+            options: options.admission,
         };
         let requests = TokenRequests(tokens);
         let mut virtual_resources: Vec<Arc<dyn VirtualResource>> = vec![Arc::new(requests)];

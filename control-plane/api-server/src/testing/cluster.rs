@@ -51,6 +51,7 @@ fn audit(directory: &Path) -> AuditConfig {
         max_size_megabytes: 10,
         max_age_days: 0,
         max_backups: 0,
+        webhook: None,
     }
 }
 
@@ -70,7 +71,7 @@ impl Cluster {
         let config = SecurityConfig {
             cluster_domain: "cluster.local".into(),
             server_url: url.into(),
-            anonymous: true,
+            options: Default::default(),
             default_tolerations: Default::default(),
         };
         let parts = SecurityParts::new(&pki, config).expect("parts");

@@ -25,6 +25,7 @@ impl Authenticator for Everyone {
         &self,
         _: &HeaderMap,
         _: Option<&PeerCertificates>,
+        _: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
         Ok(Some(UserInfo {
             name: "admin".into(),
@@ -39,8 +40,9 @@ impl Authorizer for Everyone {
     }
 }
 
+#[async_trait]
 impl Impersonation for Everyone {
-    fn impersonate(
+    async fn impersonate(
         &self,
         _: &UserInfo,
         _: &HeaderMap,

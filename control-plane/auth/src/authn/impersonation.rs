@@ -6,6 +6,7 @@
 mod constrained;
 
 use api_machinery::{Status, dns_label_errors, dns_subdomain_errors};
+use async_trait::async_trait;
 use http::HeaderMap;
 
 use super::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, add_group, peer};
@@ -17,7 +18,7 @@ use crate::tokens::service_account_groups;
 const GROUP: &str = "authentication.k8s.io";
 
 /// The user that `user` asks to be for a request, if it asks and may; `None` if it does not ask.
-pub(super) fn impersonated(
+pub(super) async fn impersonated(
     authorization: &Authorization,
     user: &UserInfo,
     headers: &HeaderMap,
@@ -26,7 +27,7 @@ pub(super) fn impersonated(
     let Some(wanted) = wanted_user(headers)? else {
         return Ok(None);
     };
-    let rejection = match constrained::act(authorization, user, &wanted, info) {
+    let rejection = match Box::pin(constrained::act(authorization, user, &wanted, info)).await {
         Ok(user) => return Ok(Some(user)),
         Err(rejection) => rejection,
     };
@@ -34,11 +35,10 @@ pub(super) fn impersonated(
         verb: "impersonate",
         group: "",
     };
-    for query in questions(&wanted, names) {
-        if let Err(plain) = authorization.require(user, &query) {
-            return Err(rejection.unwrap_or(plain));
-        }
-    }
+    let allowed = authorization
+        .require_all(user, &questions(&wanted, names))
+        .await;
+    allowed.map_err(|plain| rejection.unwrap_or(plain))?;
     Ok(Some(with_fixed_groups(wanted)))
 }
 
@@ -136,14 +136,15 @@ fn questions<'a>(wanted: &'a UserInfo, names: Names<'a>) -> Vec<AccessQuery<'a>>
     questions
 }
 
+#[async_trait]
 impl Impersonation for Authorization {
-    fn impersonate(
+    async fn impersonate(
         &self,
         user: &UserInfo,
         headers: &HeaderMap,
         info: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
-        impersonated(self, user, headers, info)
+        impersonated(self, user, headers, info).await
     }
 }
 

@@ -39,14 +39,11 @@ fn cluster() -> Cluster {
         objects.put("rbac.authorization.k8s.io", object.resource, object.object);
     }
     let key = pki.token_keys();
-    let token_config = TokenConfig {
-        issuer: "https://i".into(),
-        audiences: vec!["https://i".into()],
-        jwks_uri: String::new(),
-    };
+    let token_config = TokenConfig::new("https://i", "", Default::default());
     let tokens = ServiceAccountTokens::new(token_config, key, objects.clone());
     let trust = pki.client_trust().expect("trust");
-    let authentication = Authentication::new(trust, tokens.clone(), objects.clone(), true);
+    let authentication =
+        Authentication::new(trust, tokens.clone(), objects.clone(), Default::default());
     Cluster {
         pki,
         tokens,
@@ -80,7 +77,7 @@ impl Cluster {
         let peer = pair.map(peer);
         let found = self
             .authentication
-            .authenticate(&headers(list), peer.as_ref())
+            .authenticate(&headers(list), peer.as_ref(), &RequestInfo::default())
             .await;
         let found = found.map(|user| user.expect("someone")).map_err(|s| s.code);
         let found = found

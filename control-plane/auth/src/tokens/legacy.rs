@@ -114,7 +114,10 @@ impl ServiceAccountTokens {
         now: Timestamp,
     ) -> Result<UserInfo, TokenError> {
         let name = service_account_user(&claims.namespace, &claims.account);
-        if claims.sub != name || claims.secret.is_empty() || !self.0.keys.has_signed(token) {
+        if claims.sub != name
+            || claims.secret.is_empty()
+            || !self.keys().any(|keys| keys.has_signed(token))
+        {
             return Err(TokenError::Invalid);
         }
         let is_deleting = |object: &Value| !object["metadata"]["deletionTimestamp"].is_null();
@@ -228,11 +231,7 @@ mod tests {
         let objects = Arc::new(Objects::default());
         objects.put("", "serviceaccounts", account("u"));
         objects.put("", "secrets", secret(&token, json!({})));
-        let config = TokenConfig {
-            issuer: "https://i".into(),
-            audiences: vec!["https://i".into()],
-            jwks_uri: String::new(),
-        };
+        let config = TokenConfig::new("https://i", "", Default::default());
         let tokens = ServiceAccountTokens::new(config, keys, objects.clone());
         (objects, tokens, token)
     }

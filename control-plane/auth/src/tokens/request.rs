@@ -41,10 +41,17 @@ impl ServiceAccountTokens {
         }
         self.default(&mut request);
         let (audiences, seconds) = validate(&request)?;
+        let options = &self.0.config.options;
+        let longest = options
+            .max_expiration
+            .and_then(|max| max.as_secs().try_into().ok());
+        let seconds = seconds.min(longest.unwrap_or(MAX_SECONDS));
+        request["spec"]["expirationSeconds"] = seconds.into();
         let bound = self
             .bind(namespace, name, uid, &request["spec"]["boundObjectRef"])
             .await?;
         let extended = seconds == EXTENDED_FROM_SECONDS
+            && !options.strict_expiration
             && bound.pod.is_some()
             && audiences.iter().all(|a| self.audiences().contains(a));
         let issued = now.as_second();
@@ -52,7 +59,7 @@ impl ServiceAccountTokens {
             aud: audiences,
             exp: issued + if extended { EXTENDED_SECONDS } else { seconds },
             iat: issued,
-            iss: self.0.config.issuer.clone(),
+            iss: self.0.config.issuers[0].clone(),
             jti: api_machinery::new_uid(),
             kubernetes: PrivateClaims {
                 warnafter: extended.then_some(issued + seconds),
@@ -61,7 +68,8 @@ impl ServiceAccountTokens {
             nbf: issued,
             sub: service_account_user(namespace, name),
         };
-        let token = self.0.keys.sign(&claims).map_err(Status::internal_error)?;
+        let key = options.signing_key.as_ref().unwrap_or(&self.0.keys);
+        let token = key.sign(&claims).map_err(Status::internal_error)?;
         let expires = now + SignedDuration::from_secs(seconds);
         request["kind"] = "TokenRequest".into();
         request["apiVersion"] = format!("{GROUP}/v1").into();
@@ -84,7 +92,7 @@ impl ServiceAccountTokens {
             .as_array()
             .is_none_or(Vec::is_empty)
         {
-            request["spec"]["audiences"] = json!(self.audiences());
+            request["spec"]["audiences"] = json!(self.0.config.audiences);
         }
         if request["spec"]["expirationSeconds"].is_null() {
             request["spec"]["expirationSeconds"] = DEFAULT_SECONDS.into();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_client::fake::Objects;
 use jiff::SignedDuration;
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -29,11 +29,7 @@ fn tokens() -> (Arc<Objects>, ServiceAccountTokens) {
     objects.put("", "pods", pod);
     objects.put("", "nodes", json!({"metadata": {"name": "n", "uid": "u3"}}));
     let issuer = "https://kubernetes.default.svc.cluster.local";
-    let config = TokenConfig {
-        issuer: issuer.into(),
-        audiences: vec![issuer.into()],
-        jwks_uri: "https://x/openid/v1/jwks".into(),
-    };
+    let config = TokenConfig::new(issuer, "", Default::default());
     let pem = rcgen::KeyPair::generate().expect("key").serialize_pem();
     let key = TokenKeys::from_pems(&[pem]).expect("key");
     (
@@ -163,7 +159,7 @@ async fn tokens_of_the_key_before_are_good_until_the_change_is_finished() {
 fn keys_are_published() {
     let (_, tokens) = tokens();
     let shared = &tokens.0;
-    let key = &TokenConfig::key_set(&shared.keys)["keys"][0];
+    let key = &shared.config.key_set(&shared.keys)["keys"][0];
     assert_eq!(
         (
             key["alg"].as_str(),

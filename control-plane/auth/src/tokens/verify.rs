@@ -9,8 +9,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::{SignedDuration, Timestamp};
 use pki::claims::{Claims, Reference};
 use serde_json::Value;
+use webhook_client::CallError;
 
 use super::ServiceAccountTokens;
+use crate::authn::OidcError;
 use crate::identity::UserInfo;
 
 /// Clocks may differ by this, and an object that is being deleted keeps its tokens for this long.
@@ -45,6 +47,13 @@ pub enum TokenError {
     Deleted(String),
     #[error("service account token has been invalidated")]
     Invalidated,
+    #[error("oidc: {0}")]
+    Oidc(#[from] OidcError),
+    #[error("authentication webhook failed: {0}")]
+    Webhook(CallError),
+    /// The webhook's own reason.
+    #[error("{0}")]
+    Rejected(String),
 }
 
 impl ServiceAccountTokens {
@@ -63,13 +72,13 @@ impl ServiceAccountTokens {
         };
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());
         let digest: [u8; 32] = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");
-        if let Some(claims) = self.0.keys.cached(&digest) {
+        if let Some(claims) = self.keys().find_map(|keys| keys.cached(&digest)) {
             return Some(self.check(&claims, target, now));
         }
         if !self.is_ours(token) {
             return self.authenticate_legacy(token, target, now);
         }
-        let Some(claims) = self.0.keys.open(token, digest, now) else {
+        let Some(claims) = self.keys().find_map(|keys| keys.open(token, digest, now)) else {
             return Some(Err(TokenError::Invalid));
         };
         Some(self.check(&claims, target, now))
@@ -87,17 +96,7 @@ impl ServiceAccountTokens {
         if claims.nbf.max(claims.iat) > (now + ISSUED_AHEAD).as_second() {
             return Err(TokenError::NotValidYet);
         }
-        let good_for: Vec<String> = target
-            .iter()
-            .filter(|a| claims.aud.contains(a))
-            .cloned()
-            .collect();
-        if good_for.is_empty() {
-            return Err(TokenError::Audience {
-                token: claims.aud.clone(),
-                target: target.to_vec(),
-            });
-        }
+        let good_for = common_audiences(&claims.aud, target)?;
         self.check_bound(claims, now)?;
         Ok((user(claims), good_for))
     }
@@ -116,7 +115,7 @@ impl ServiceAccountTokens {
         };
         let payload = URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();
         serde_json::from_slice::<Issuer>(&payload)
-            .is_ok_and(|claims| claims.iss == self.0.config.issuer)
+            .is_ok_and(|claims| self.0.config.issuers.contains(&claims.iss))
     }
 
     fn check_bound(&self, claims: &Claims, now: Timestamp) -> Result<(), TokenError> {
@@ -173,6 +172,25 @@ impl ServiceAccountTokens {
             }
         }
         Ok(())
+    }
+}
+
+/// Those of the `target` audiences that a token has; at least one.
+pub(crate) fn common_audiences(
+    token: &[String],
+    target: &[String],
+) -> Result<Vec<String>, TokenError> {
+    let common: Vec<String> = target
+        .iter()
+        .filter(|one| token.contains(one))
+        .cloned()
+        .collect();
+    match common.is_empty() {
+        true => Err(TokenError::Audience {
+            token: token.to_vec(),
+            target: target.to_vec(),
+        }),
+        false => Ok(common),
     }
 }
 

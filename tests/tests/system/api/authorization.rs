@@ -7,13 +7,14 @@
 mod account;
 mod builtin;
 mod custom;
+mod logins;
 mod reads;
 mod routes;
 mod verbs;
 mod writes;
 
 use anyhow::{Result, ensure};
-use tests::Cluster;
+use tests::{Cluster, IdentityProvider};
 
 use account::Api;
 use routes::{Fixture, discover};
@@ -23,7 +24,10 @@ const CONCURRENCY: usize = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_needs_its_own_permission_and_shows_and_changes_no_more() -> Result<()> {
-    let cluster = Cluster::control_plane()?;
+    let provider = IdentityProvider::start()?;
+    let cluster =
+        Cluster::control_plane_and(&logins::flags(&provider)?.each_ref().map(String::as_str))?;
+    let outside = Api::new(cluster.anonymous_client().await?);
     let api = Api::new(cluster.client_without_retries().await?);
     custom::define(&api).await?;
     let resources = discover(&api).await?;
@@ -31,6 +35,8 @@ async fn every_route_needs_its_own_permission_and_shows_and_changes_no_more() ->
     let results = [
         verbs::one_permission_opens_one_route(&api, &resources, &fixture).await,
         builtin::accounts_of_every_cluster(&api, &resources).await,
+        logins::every_login_has_its_permissions_and_no_more(&api, &outside, &provider, &resources)
+            .await,
         reads::a_namespace_shows_its_own(&api, &resources, &fixture).await,
         writes::nothing_is_made_without_create(&api, &resources).await,
         writes::subresources_change_their_part(&api, &resources, &fixture).await,

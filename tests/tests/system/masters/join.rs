@@ -38,7 +38,8 @@ fn workers_join_with_a_token() -> Result<()> {
     let first = network.host(10)?;
     let server = format!("https://{}:6443", first.address);
     let advertise = format!("--advertise-address={}", first.address);
-    let mut master = Machine::start(first, "server", "master-1", &[advertise])?;
+    let flags = [advertise, "--anonymous-auth=false".into()];
+    let mut master = Machine::start(first, "server", "master-1", &flags)?;
     let kubeconfig = master.kubeconfig();
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;

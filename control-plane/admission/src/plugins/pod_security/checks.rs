@@ -10,36 +10,36 @@ use std::collections::BTreeSet;
 use api_machinery::{ObjectExt, go_quote};
 use serde_json::Value;
 
-use super::Level;
+use super::Level::{self, Baseline, Restricted};
+use super::Policy;
+use crate::plugins::containers;
 
-/// Reason and detail of what a check found.
-type Check = fn(&Value) -> Option<(String, String)>;
+/// Reason and detail of what a check finds in a pod, by the standards of a minor version.
+type Check = fn(&Value, u32) -> Option<(String, String)>;
 
-/// Level from which a check counts, level from which a stricter one replaces it; in the order of messages.
-const CHECKS: [(Level, Option<Level>, Check); 19] = [
-    (Level::Baseline, None, app_armor),
-    (
-        Level::Baseline,
-        Some(Level::Restricted),
-        capabilities_baseline,
-    ),
-    (Level::Baseline, None, host_namespaces),
-    (Level::Baseline, Some(Level::Restricted), host_path),
-    (Level::Baseline, None, host_ports),
-    (Level::Baseline, None, probe_hosts),
-    (Level::Baseline, None, privileged),
-    (Level::Baseline, Some(Level::Restricted), proc_mount),
-    (Level::Baseline, None, selinux),
-    (Level::Baseline, Some(Level::Restricted), seccomp_baseline),
-    (Level::Baseline, None, sysctls),
-    (Level::Baseline, None, windows_host_process),
-    (Level::Restricted, None, privilege_escalation),
-    (Level::Restricted, None, capabilities_restricted),
-    (Level::Restricted, None, proc_mount),
-    (Level::Restricted, None, restricted_volumes),
-    (Level::Restricted, None, run_as_non_root),
-    (Level::Restricted, None, run_as_user),
-    (Level::Restricted, None, seccomp_restricted),
+/// Level and minor version from which a check counts, and the version from which `restricted` has a stricter one in its
+/// place; in the order of messages.
+const CHECKS: [(Level, u32, Option<u32>, Check); 19] = [
+    (Baseline, 0, None, |pod, _| app_armor(pod)),
+    (Baseline, 0, Some(22), |pod, _| capabilities_baseline(pod)),
+    (Baseline, 0, None, |pod, _| host_namespaces(pod)),
+    (Baseline, 0, Some(0), |pod, _| host_path(pod)),
+    (Baseline, 0, None, |pod, _| host_ports(pod)),
+    (Baseline, 34, None, |pod, _| probe_hosts(pod)),
+    (Baseline, 0, None, |pod, _| privileged(pod)),
+    (Baseline, 0, Some(35), |pod, _| proc_mount(pod)),
+    (Baseline, 0, None, selinux),
+    // Before 1.19 upstream reads annotations that no node obeys any more.
+    (Baseline, 0, Some(19), |pod, _| seccomp_baseline(pod)),
+    (Baseline, 0, None, sysctls),
+    (Baseline, 0, None, |pod, _| windows_host_process(pod)),
+    (Restricted, 8, None, |pod, _| privilege_escalation(pod)),
+    (Restricted, 22, None, |pod, _| capabilities_restricted(pod)),
+    (Restricted, 35, None, |pod, _| proc_mount(pod)),
+    (Restricted, 0, None, |pod, _| restricted_volumes(pod)),
+    (Restricted, 0, None, |pod, _| run_as_non_root(pod)),
+    (Restricted, 23, None, |pod, _| run_as_user(pod)),
+    (Restricted, 19, None, |pod, _| seccomp_restricted(pod)),
 ];
 
 /// What a check found.
@@ -60,24 +60,18 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// What in a pod (its metadata and spec) a level does not allow.
-pub(super) fn violations(level: Level, pod: &Value) -> Vec<Violation> {
-    let counts = |from: Level, until: Option<Level>| {
-        level >= from && until.is_none_or(|until| level < until)
-    };
-    let checks = CHECKS
-        .iter()
-        .filter(|(from, until, _)| counts(*from, *until));
+/// What in a pod (its metadata and spec) a policy does not allow.
+pub(super) fn violations(policy: Policy, pod: &Value) -> Vec<Violation> {
+    let minor = policy.minor.unwrap_or(u32::MAX);
+    let checks = CHECKS.iter().filter(|(level, since, replaced, _)| {
+        let is_replaced =
+            policy.level == Restricted && replaced.is_some_and(|since| minor >= since);
+        policy.level >= *level && minor >= *since && !is_replaced
+    });
     checks
-        .filter_map(|(_, _, check)| check(pod))
+        .filter_map(|(.., check)| check(pod, minor))
         .map(|(reason, detail)| Violation { reason, detail })
         .collect()
-}
-
-fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    ["initContainers", "containers", "ephemeralContainers"]
-        .into_iter()
-        .flat_map(|f| pod.list(&["spec", f]))
 }
 
 /// Names of the containers for which `is_bad` holds.
@@ -346,16 +340,13 @@ fn proc_mount(pod: &Value) -> Option<(String, String)> {
     })
 }
 
-fn selinux(pod: &Value) -> Option<(String, String)> {
-    const TYPES: [&str; 5] = [
-        "",
-        "container_t",
-        "container_init_t",
-        "container_kvm_t",
-        "container_engine_t",
-    ];
+fn selinux(pod: &Value, minor: u32) -> Option<(String, String)> {
+    let is_allowed = |name: &str| match name {
+        "" | "container_t" | "container_init_t" | "container_kvm_t" => true,
+        _ => name == "container_engine_t" && minor >= 31,
+    };
     let is_bad = |options: &Value| {
-        !TYPES.contains(&options.text(&["type"]))
+        !is_allowed(options.text(&["type"]))
             || !options.text(&["user"]).is_empty()
             || !options.text(&["role"]).is_empty()
     };
@@ -372,7 +363,7 @@ fn selinux(pod: &Value) -> Option<(String, String)> {
     };
     let types: BTreeSet<String> = all()
         .map(|o| o.text(&["type"]))
-        .filter(|t| !TYPES.contains(t))
+        .filter(|t| !is_allowed(t))
         .map(String::from)
         .collect();
     let mut what = Vec::new();
@@ -439,27 +430,33 @@ fn seccomp_restricted(pod: &Value) -> Option<(String, String)> {
     })
 }
 
-const SAFE_SYSCTLS: [&str; 12] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_wmem",
+/// Each with the minor version from which it is allowed.
+const SAFE_SYSCTLS: [(&str, u32); 12] = [
+    ("kernel.shm_rmid_forced", 0),
+    ("net.ipv4.ip_local_port_range", 0),
+    ("net.ipv4.tcp_syncookies", 0),
+    ("net.ipv4.ping_group_range", 0),
+    ("net.ipv4.ip_unprivileged_port_start", 0),
+    ("net.ipv4.ip_local_reserved_ports", 27),
+    ("net.ipv4.tcp_keepalive_time", 29),
+    ("net.ipv4.tcp_fin_timeout", 29),
+    ("net.ipv4.tcp_keepalive_intvl", 29),
+    ("net.ipv4.tcp_keepalive_probes", 29),
+    ("net.ipv4.tcp_rmem", 32),
+    ("net.ipv4.tcp_wmem", 32),
 ];
 
-fn sysctls(pod: &Value) -> Option<(String, String)> {
+fn sysctls(pod: &Value, minor: u32) -> Option<(String, String)> {
     let set = pod
         .list(&["spec", "securityContext", "sysctls"])
         .iter()
         .map(|s| s.text(&["name"]));
-    let bad: Vec<&str> = set.filter(|name| !SAFE_SYSCTLS.contains(name)).collect();
+    let is_safe = |name: &str| {
+        SAFE_SYSCTLS
+            .iter()
+            .any(|(safe, since)| *safe == name && minor >= *since)
+    };
+    let bad: Vec<&str> = set.filter(|name| !is_safe(name)).collect();
     (!bad.is_empty()).then(|| ("forbidden sysctls".into(), bad.join(", ")))
 }
 

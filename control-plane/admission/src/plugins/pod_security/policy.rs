@@ -6,7 +6,9 @@ use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
-const MODES: [&str; 3] = ["enforce", "audit", "warn"];
+pub(super) const LEVELS: &str = "must be one of privileged, baseline, restricted";
+pub(super) const VERSIONS: &str = "must be \"latest\" or \"v1.x\"";
+pub(super) const MODES: [&str; 3] = ["enforce", "audit", "warn"];
 
 /// A level of the standards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +20,7 @@ pub(super) enum Level {
 }
 
 impl Level {
-    fn parse(name: &str) -> Option<Self> {
+    pub(super) fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "privileged" => Self::Privileged,
             "baseline" => Self::Baseline,
@@ -29,11 +31,11 @@ impl Level {
 }
 
 /// What one mode asks for. `Display` gives it as messages do, e.g. `baseline:latest`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) level: Level,
-    /// `latest` (or empty) or `v1.N`.
-    pub(super) version: String,
+    /// The N of `v1.N`; none for `latest`.
+    pub(super) minor: Option<u32>,
 }
 
 impl fmt::Display for Policy {
@@ -43,7 +45,10 @@ impl fmt::Display for Policy {
             Level::Baseline => "baseline",
             Level::Restricted => "restricted",
         };
-        write!(f, "{level}:{}", self.version)
+        match self.minor {
+            Some(minor) => write!(f, "{level}:v1.{minor}"),
+            None => write!(f, "{level}:latest"),
+        }
     }
 }
 
@@ -52,36 +57,50 @@ fn label<'a>(namespace: &'a Value, name: &str) -> Option<&'a str> {
     labels.get(&format!("{PREFIX}{name}"))?.as_str()
 }
 
-impl Policy {
-    pub(super) fn of(namespace: &Value, mode: &str) -> Self {
-        let own = label(namespace, mode);
-        if mode == "warn" && own.is_none() {
-            return Self::of(namespace, "enforce");
-        }
-        // A level that cannot be read is enforced as the strictest, and warns of nothing.
-        let unknown = if mode == "enforce" {
-            Level::Restricted
-        } else {
-            Level::Privileged
+/// The policy of each mode.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Policies {
+    pub(super) enforce: Policy,
+    pub(super) audit: Policy,
+    pub(super) warn: Policy,
+}
+
+impl Policies {
+    /// These defaults, overridden by a namespace's labels.
+    pub(super) fn in_namespace(self, namespace: &Value) -> Self {
+        let of = |mode, version, default: Policy, unknown| Policy {
+            level: label(namespace, mode)
+                .map_or(default.level, |name| Level::parse(name).unwrap_or(unknown)),
+            minor: label(namespace, version).map_or(default.minor, minor_version),
         };
-        let level = own.map_or(Level::Privileged, |name| {
-            Level::parse(name).unwrap_or(unknown)
-        });
-        let version = label(namespace, &format!("{mode}-version")).filter(|v| is_version(v));
+        // A level that cannot be read is enforced as the strictest, and warns of nothing.
+        let enforce = of(
+            "enforce",
+            "enforce-version",
+            self.enforce,
+            Level::Restricted,
+        );
+        let warn_follows = label(namespace, "warn").is_none()
+            && label(namespace, "enforce").and_then(Level::parse) > Some(self.warn.level);
+        let warn = if warn_follows { enforce } else { self.warn };
         Self {
-            level,
-            version: version.unwrap_or("latest").into(),
+            enforce,
+            audit: of("audit", "audit-version", self.audit, Level::Privileged),
+            warn: of("warn", "warn-version", warn, Level::Privileged),
         }
     }
 }
 
-fn is_version(text: &str) -> bool {
-    let minor = |number: &str| {
-        !number.is_empty()
-            && number.bytes().all(|b| b.is_ascii_digit())
-            && (number == "0" || !number.starts_with('0'))
-    };
-    text == "latest" || text.strip_prefix("v1.").is_some_and(minor)
+pub(super) fn minor_version(text: &str) -> Option<u32> {
+    let digits = text.strip_prefix("v1.")?;
+    digits
+        .parse()
+        .ok()
+        .filter(|minor: &u32| minor.to_string() == digits)
+}
+
+pub(super) fn is_version(text: &str) -> bool {
+    text == "latest" || minor_version(text).is_some()
 }
 
 /// What is wrong with a namespace's labels.
@@ -91,20 +110,18 @@ pub(super) fn label_errors(namespace: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for mode in MODES {
         if let Some(level) = label(namespace, mode).filter(|l| Level::parse(l).is_none()) {
-            let detail = "must be one of privileged, baseline, restricted";
             errors.push(FieldError::invalid(
                 &labels.key(&format!("{PREFIX}{mode}")),
                 level,
-                detail,
+                LEVELS,
             ));
         }
         let name = format!("{mode}-version");
         if let Some(version) = label(namespace, &name).filter(|v| !is_version(v)) {
-            let detail = "must be \"latest\" or \"v1.x\"";
             errors.push(FieldError::invalid(
                 &labels.key(&format!("{PREFIX}{name}")),
                 version,
-                detail,
+                VERSIONS,
             ));
         }
     }

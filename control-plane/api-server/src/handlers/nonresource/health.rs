@@ -7,6 +7,7 @@
 use api_machinery::Status;
 use auth::{RequestInfo, Verdict, query_pairs};
 use component_metrics::Page;
+use futures::FutureExt;
 use health::Problem;
 use http::{Method, StatusCode};
 
@@ -50,10 +51,12 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     // As upstream, the reason is for those who may read the check's own path.
     let may_see = |name: &str| {
         let info = RequestInfo::parse(&Method::GET, &format!("/{endpoint}/{name}"), "");
-        matches!(
-            core.authorizer.authorize(&cx.user, &info).verdict,
-            Verdict::Allow
-        )
+        // A webhook that hangs must not hang a probe.
+        let decision = core
+            .authorizer
+            .authorize_async(&cx.user, &info)
+            .now_or_never();
+        decision.is_some_and(|decision| decision.verdict == Verdict::Allow)
     };
     let (passed, lines) = summary(endpoint, &checks, is_excluded, may_see);
     let is_verbose = query.iter().any(|(key, _)| key == "verbose");

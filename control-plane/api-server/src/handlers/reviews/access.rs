@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, Status, StatusResult};
+use api_machinery::{FieldError, FieldPath, LabelSelector, ObjectExt, Status, StatusResult};
 use auth::{AccessQuery, UserInfo, Verdict};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -12,33 +12,22 @@ use super::Reviews;
 const GROUP: &str = "authorization.k8s.io";
 
 /// `SubjectAccessReview`: about any user.
-pub(super) fn subject(
-    reviews: &Reviews,
-    _: &UserInfo,
-    _: &str,
-    object: &Value,
-) -> StatusResult<Value> {
+pub(super) async fn subject(reviews: &Reviews, object: &Value) -> StatusResult<Value> {
     let mut errors = check_attributes(object);
     errors.extend(check_subject(object));
     refuse("SubjectAccessReview", &errors)?;
-    Ok(response(reviews, &named_user(object), object))
+    Ok(response(reviews, &named_user(object), object).await)
 }
 
 /// `SelfSubjectAccessReview`: about the one who asks.
-pub(super) fn own(
-    reviews: &Reviews,
-    user: &UserInfo,
-    _: &str,
-    object: &Value,
-) -> StatusResult<Value> {
+pub(super) async fn own(reviews: &Reviews, user: &UserInfo, object: &Value) -> StatusResult<Value> {
     refuse("SelfSubjectAccessReview", &check_attributes(object))?;
-    Ok(response(reviews, user, object))
+    Ok(response(reviews, user, object).await)
 }
 
 /// `LocalSubjectAccessReview`: about any user, in one namespace.
-pub(super) fn local(
+pub(super) async fn local(
     reviews: &Reviews,
-    _: &UserInfo,
     namespace: &str,
     object: &Value,
 ) -> StatusResult<Value> {
@@ -65,7 +54,7 @@ pub(super) fn local(
         ));
     }
     refuse("LocalSubjectAccessReview", &errors)?;
-    Ok(response(reviews, &named_user(object), object))
+    Ok(response(reviews, &named_user(object), object).await)
 }
 
 fn refuse(kind: &str, errors: &[FieldError]) -> StatusResult<()> {
@@ -129,12 +118,13 @@ fn named_user(object: &Value) -> UserInfo {
     }
 }
 
-fn response(reviews: &Reviews, user: &UserInfo, object: &Value) -> Value {
+async fn response(reviews: &Reviews, user: &UserInfo, object: &Value) -> Value {
     let (resource, path) = (
         &object["spec"]["resourceAttributes"],
         &object["spec"]["nonResourceAttributes"],
     );
     let selector = field_selector(&resource["fieldSelector"]);
+    let labels = label_selector(&resource["labelSelector"]);
     let query = if resource.is_null() {
         AccessQuery {
             verb: path.text(&["verb"]),
@@ -152,10 +142,11 @@ fn response(reviews: &Reviews, user: &UserInfo, object: &Value) -> Value {
             namespace: resource.text(&["namespace"]),
             name: resource.text(&["name"]),
             field_selector: &selector,
+            label_selector: &labels,
             ..AccessQuery::default()
         }
     };
-    let decision = reviews.authorization.decide(user, &query);
+    let decision = reviews.authorization.decide_async(user, &query).await;
     let mut status = json!({"allowed": decision.is_allowed()});
     if decision.verdict == Verdict::Deny {
         status["denied"] = true.into();
@@ -183,4 +174,16 @@ fn field_selector(selector: &Value) -> String {
                 _ => None,
             });
     equalities.collect::<Vec<_>>().join(",")
+}
+
+/// As a request would have it. One that is invalid restricts nothing.
+fn label_selector(selector: &Value) -> String {
+    match selector.list(&["requirements"]) {
+        [] => selector.text(&["rawSelector"]).to_owned(),
+        requirements => {
+            LabelSelector::from_object(Some(&json!({"matchExpressions": requirements})))
+                .map(|selector| selector.to_string())
+                .unwrap_or_default()
+        }
+    }
 }

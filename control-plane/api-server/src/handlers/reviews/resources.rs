@@ -1,10 +1,12 @@
 //! The review kinds as the pipeline finds them: one virtual resource each.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use api_machinery::Status;
 use async_trait::async_trait;
 use auth::{Authentication, Authorization};
+use futures::FutureExt;
 use serde_json::Value;
 
 use super::Reviews;
@@ -66,7 +68,15 @@ impl VirtualResource for ReviewResource {
     }
 
     async fn create(&self, request: VirtualRequest<'_>) -> Result<Value, Status> {
-        self.reviews
-            .create(request.user, request.namespace, self.kind, request.object)
+        let mut review =
+            pin!(
+                self.reviews
+                    .create(request.user, request.namespace, self.kind, request.object)
+            );
+        match review.as_mut().now_or_never() {
+            Some(outcome) => outcome,
+            // It waits for a webhook or an issuer.
+            None => flow_control::release_while(review).await,
+        }
     }
 }

@@ -22,7 +22,8 @@ fn check(kind: &str, spec: Value, expect: Result<Value, &str>) {
         groups: vec!["system:authenticated".into()],
         ..UserInfo::default()
     };
-    let response = reviews().create(&user, "a", kind, json!({"spec": spec}));
+    let response =
+        futures::executor::block_on(reviews().create(&user, "a", kind, json!({"spec": spec})));
     let response = response.map(|o| o["status"].clone()).map_err(|s| s.message);
     assert_eq!(response, expect.map_err(String::from), "{kind} {spec}");
 }
@@ -83,22 +84,22 @@ fn identity_is_reported() {
         Err("token is required for TokenReview in authentication"),
     );
     let reviews = reviews();
-    let bad = reviews.create(
+    let bad = futures::executor::block_on(reviews.create(
         &UserInfo::default(),
         "",
         "TokenReview",
         json!({"spec": {"token": "x"}}),
-    );
+    ));
     assert!(
         bad.expect("answered")["status"]["error"]
             .as_str()
             .is_some_and(|e| e.contains("invalid bearer token"))
     );
-    let rules = reviews.create(
+    let rules = futures::executor::block_on(reviews.create(
         &UserInfo::default(),
         "",
         "SelfSubjectRulesReview",
         json!({"spec": {"namespace": "a"}}),
-    );
+    ));
     assert_eq!(rules.expect("answered")["status"]["incomplete"], false);
 }

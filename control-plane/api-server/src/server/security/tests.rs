@@ -32,7 +32,7 @@ impl Cluster {
         let config = SecurityConfig {
             cluster_domain: "cluster.local".into(),
             server_url: "https://127.0.0.1:6443".into(),
-            anonymous: true,
+            options: Default::default(),
             default_tolerations: Default::default(),
         };
         let parts = SecurityParts::new(&pki, config).expect("parts");

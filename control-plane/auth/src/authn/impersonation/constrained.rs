@@ -60,16 +60,19 @@ fn node(user: &str) -> Option<&str> {
 ///
 /// # Errors
 /// The permission that the first matching mode is missing; nothing if no mode matches.
-pub(super) fn act(
+pub(super) async fn act(
     authorization: &Authorization,
     user: &UserInfo,
     wanted: &UserInfo,
     info: &RequestInfo,
 ) -> Result<UserInfo, Option<Status>> {
-    let fitting = MODES.iter().filter(|mode| (mode.fits)(wanted, user));
+    let fitting: Vec<_> = MODES
+        .iter()
+        .filter(|mode| (mode.fits)(wanted, user))
+        .collect();
     let mut rejection = None;
     for mode in fitting {
-        match allowed(authorization, user, wanted, info, mode.name) {
+        match allowed(authorization, user, wanted, info, mode.name).await {
             Ok(()) => {
                 let mut wanted = wanted.clone();
                 if node(&wanted.name).is_some() {
@@ -83,7 +86,7 @@ pub(super) fn act(
     Err(rejection)
 }
 
-fn allowed(
+async fn allowed(
     authorization: &Authorization,
     user: &UserInfo,
     wanted: &UserInfo,
@@ -95,7 +98,7 @@ fn allowed(
         verb: &verb,
         ..AccessQuery::of(info)
     };
-    authorization.require(user, &deed)?;
+    authorization.require_all(user, &[deed]).await?;
     let verb = format!("impersonate:{mode}");
     let names = Names {
         verb: &verb,
@@ -107,7 +110,9 @@ fn allowed(
             "associated-node" => "*",
             _ => node,
         };
-        return authorization.require(user, &names.ask("nodes", name));
+        return authorization
+            .require_all(user, &[names.ask("nodes", name)])
+            .await;
     }
     for (group, reason) in [
         ("", "impersonating the empty string group is not allowed"),
@@ -120,8 +125,7 @@ fn allowed(
             return Err(denied(user, &names.ask("groups", group), reason));
         }
     }
-    let questions = questions(wanted, names);
-    questions
-        .iter()
-        .try_for_each(|query| authorization.require(user, query))
+    authorization
+        .require_all(user, &questions(wanted, names))
+        .await
 }

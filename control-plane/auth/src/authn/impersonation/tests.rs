@@ -53,7 +53,8 @@ fn acts(
     };
     let headers = list.iter().map(pair).collect();
     let info = RequestInfo::parse(&Method::GET, path, "");
-    let found = impersonated(authorization, user, &headers, &info).map_err(|s| s.message)?;
+    let found = futures::executor::block_on(impersonated(authorization, user, &headers, &info))
+        .map_err(|s| s.message)?;
     Ok(found.map_or("itself".into(), |u| {
         format!("{} {}", u.name, u.groups.join(" "))
     }))
@@ -123,7 +124,9 @@ fn others_need_a_permission() {
     let foreign = HeaderValue::from_bytes(b"jos\xe9").expect("value");
     let headers = HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), foreign)]);
     let info = RequestInfo::parse(&Method::GET, PODS, "");
-    assert!(impersonated(&authorization, &jane, &headers, &info).is_err());
+    assert!(
+        futures::executor::block_on(impersonated(&authorization, &jane, &headers, &info)).is_err()
+    );
 }
 
 #[test]

@@ -56,6 +56,7 @@ impl Reply {
 pub struct Account {
     user: String,
     groups: Vec<String>,
+    token: Option<String>,
 }
 
 impl Account {
@@ -63,6 +64,7 @@ impl Account {
         Self {
             user: user.to_owned(),
             groups: groups.iter().map(ToString::to_string).collect(),
+            token: None,
         }
     }
 
@@ -71,6 +73,14 @@ impl Account {
         Self {
             user: "somebody".to_owned(),
             groups: permissions.into_iter().collect(),
+            token: None,
+        }
+    }
+
+    pub fn bearer(token: String) -> Self {
+        Self {
+            token: Some(token),
+            ..Self::default()
         }
     }
 }
@@ -124,6 +134,9 @@ impl Api {
         }
         if !account.user.is_empty() {
             request = request.header("impersonate-user", &account.user);
+        }
+        if let Some(token) = &account.token {
+            request = request.header("authorization", format!("Bearer {token}"));
         }
         for group in &account.groups {
             request = request.header("impersonate-group", group);

@@ -1,0 +1,44 @@
+//! LimitPodHardAntiAffinityTopology: no pod may keep others out of more than its own node.
+//!
+//! Upstream: `plugin/pkg/admission/antiaffinity`.
+
+use api_machinery::{ObjectExt, Status};
+use async_trait::async_trait;
+
+use super::{forbid, writes};
+use crate::interfaces::{Admission, Attributes};
+
+const HOSTNAME: &str = "kubernetes.io/hostname";
+const TERMS: [&str; 4] = [
+    "spec",
+    "affinity",
+    "podAntiAffinity",
+    "requiredDuringSchedulingIgnoredDuringExecution",
+];
+
+pub(super) struct LimitPodHardAntiAffinityTopology;
+
+#[async_trait]
+impl Admission for LimitPodHardAntiAffinityTopology {
+    fn name(&self) -> &'static str {
+        "LimitPodHardAntiAffinityTopology"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        writes(attributes, "pods")
+    }
+
+    async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
+        let terms = attributes.object.iter().flat_map(|pod| pod.list(&TERMS));
+        let other = terms
+            .map(|term| term.text(&["topologyKey"]))
+            .find(|key| *key != HOSTNAME);
+        other.map_or(Ok(()), |key| {
+            let field = "affinity.PodAntiAffinity.RequiredDuringScheduling";
+            Err(forbid(
+                attributes,
+                format!("{field} has TopologyKey {key} but only key {HOSTNAME} is allowed"),
+            ))
+        })
+    }
+}

@@ -1,0 +1,46 @@
+//! ExtendedResourceToleration: a pod that requests a device tolerates the taint of that name, which keeps other pods off such nodes.
+//!
+//! Upstream: `plugin/pkg/admission/extendedresourcetoleration`.
+
+use std::collections::BTreeSet;
+
+use api_machinery::{ObjectExt, Status};
+use async_trait::async_trait;
+use serde_json::json;
+
+use super::{containers, push, writes};
+use crate::interfaces::{Admission, Attributes};
+
+pub(super) struct ExtendedResourceToleration;
+
+#[async_trait]
+impl Admission for ExtendedResourceToleration {
+    fn name(&self) -> &'static str {
+        "ExtendedResourceToleration"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        writes(attributes, "pods")
+    }
+
+    async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        let Some(pod) = &mut attributes.object else {
+            return Ok(());
+        };
+        let requests =
+            containers(pod).filter_map(|container| container.map(&["resources", "requests"]));
+        let names: BTreeSet<String> = requests
+            .flat_map(|requests| requests.keys().cloned())
+            .collect();
+        for name in names
+            .iter()
+            .filter(|name| name.contains('/') && !name.contains("kubernetes.io/"))
+        {
+            let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
+            if !pod.list(&["spec", "tolerations"]).contains(&toleration) {
+                push(&mut pod["spec"]["tolerations"], toleration);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,235 @@
+//! Which plugins run, and their AdmissionConfiguration.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/options/admission.go`.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use config_files::{
+    APISERVER_CONFIG, ConfigError, beside, decode_kind, each, parse, read, require,
+};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction,
+};
+
+const ENABLE: &str = "--enable-admission-plugins";
+const DISABLE: &str = "--disable-admission-plugins";
+
+pub(super) const OFF_BY_DEFAULT: [&str; 9] = [
+    "AlwaysPullImages",
+    "DenyServiceExternalIPs",
+    "EventRateLimit",
+    "ExtendedResourceToleration",
+    "ImagePolicyWebhook",
+    "LimitPodHardAntiAffinityTopology",
+    "OwnerReferencesPermissionEnforcement",
+    "PodNodeSelector",
+    "PodTolerationRestriction",
+];
+
+/// The others that run by default are no plugins in Kubernetes, and cannot be disabled.
+pub(super) const ON_BY_DEFAULT: [&str; 24] = [
+    "CertificateApproval",
+    "CertificateSigning",
+    "CertificateSubjectRestriction",
+    "ClusterTrustBundleAttest",
+    "DefaultIngressClass",
+    "DefaultStorageClass",
+    "DefaultTolerationSeconds",
+    "LimitRanger",
+    "MutatingAdmissionPolicy",
+    "MutatingAdmissionWebhook",
+    "NamespaceLifecycle",
+    "NodeRestriction",
+    "PersistentVolumeClaimResize",
+    "PodResizeValidator",
+    "PodSecurity",
+    "PodTopologyLabels",
+    "Priority",
+    "ResourceQuota",
+    "RuntimeClass",
+    "ServiceAccount",
+    "StorageObjectInUseProtection",
+    "TaintNodesByCondition",
+    "ValidatingAdmissionPolicy",
+    "ValidatingAdmissionWebhook",
+];
+
+/// Kubernetes' plugins that would change nothing beside the default ones.
+const REDUNDANT: [&str; 2] = ["AlwaysAdmit", "NamespaceExists"];
+/// Kubernetes' plugins that do not exist here. They may be disabled.
+const ABSENT: [&str; 5] = [
+    "AlwaysDeny",
+    "NamespaceAutoProvision",
+    "NodeDeclaredFeatureValidator",
+    "PodGroupProtection",
+    "PodGroupWorkloadExists",
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Document {
+    plugins: Vec<PluginSpec>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PluginSpec {
+    name: String,
+    path: Option<PathBuf>,
+    configuration: Option<Value>,
+}
+
+/// The default is a server without flags. Options with the same effect have the same `Debug` form.
+#[derive(Clone, Debug, Default)]
+pub struct AdmissionOptions {
+    /// The plugins that are not in their default state.
+    switched: BTreeSet<String>,
+    pub(super) pod_security: pod_security::Configuration,
+    pub(super) event_limits: event_rate_limit::Configuration,
+    pub(super) node_selectors: pod_node_selector::Configuration,
+    pub(super) tolerations: pod_toleration_restriction::Configuration,
+    pub(super) image_policy: Option<image_policy::Configuration>,
+}
+
+impl AdmissionOptions {
+    /// From the two lists of plugins and `--admission-control-config-file`.
+    pub fn load(
+        enable: &[String],
+        disable: &[String],
+        file: Option<&Path>,
+    ) -> Result<Self, ConfigError> {
+        let mut options = Self::default();
+        options.switch(ENABLE, enable, &OFF_BY_DEFAULT, &ON_BY_DEFAULT)?;
+        options.switch(
+            DISABLE,
+            disable,
+            &ON_BY_DEFAULT,
+            &[&OFF_BY_DEFAULT[..], &ABSENT].concat(),
+        )?;
+        if let Some(both) = enable
+            .iter()
+            .find(|name| !name.is_empty() && disable.contains(name))
+        {
+            return Err(ConfigError::field(
+                ENABLE,
+                format!("{both} is also in {DISABLE}"),
+            ));
+        }
+        let configured = match file {
+            Some(file) => options
+                .configure_all(&read(file)?, file)
+                .map_err(|error| error.in_file(file))?,
+            None => BTreeSet::new(),
+        };
+        for name in ["EventRateLimit", "ImagePolicyWebhook"] {
+            let reason = format!("{name} needs a configuration in --admission-control-config-file");
+            require(
+                !options.is_enabled(name) || configured.contains(name),
+                ENABLE,
+                reason,
+            )?;
+        }
+        Ok(options)
+    }
+
+    pub(super) fn is_enabled(&self, name: &str) -> bool {
+        OFF_BY_DEFAULT.contains(&name) == self.switched.contains(name)
+    }
+
+    fn switch(
+        &mut self,
+        flag: &str,
+        names: &[String],
+        changed: &[&str],
+        unchanged: &[&str],
+    ) -> Result<(), ConfigError> {
+        for name in names
+            .iter()
+            .map(|name| name.trim())
+            .filter(|name| !name.is_empty())
+        {
+            if changed.contains(&name) {
+                self.switched.insert(name.to_owned());
+            } else if !unchanged.contains(&name) && !REDUNDANT.contains(&name) {
+                return Err(ConfigError::field(
+                    flag,
+                    format!(
+                        "there is no plugin {name}; choose from {}",
+                        changed.join(", ")
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the plugins that the file names.
+    fn configure_all(&mut self, text: &str, file: &Path) -> Result<BTreeSet<String>, ConfigError> {
+        let document: Document =
+            decode_kind(parse(text)?, "AdmissionConfiguration", &APISERVER_CONFIG)?;
+        let mut names = BTreeSet::new();
+        each(
+            "plugins",
+            document.plugins,
+            |PluginSpec {
+                 name,
+                 path,
+                 configuration,
+             }| {
+                require(
+                    names.insert(name.clone()),
+                    "name",
+                    "another item has the same",
+                )?;
+                match (configuration, path.map(|path| beside(file, &path))) {
+                    (Some(document), _) => self
+                        .configure(&name, document, file)
+                        .map_err(|error| error.below("configuration")),
+                    (None, Some(path)) => {
+                        let configured = parse(&read(&path)?)
+                            .and_then(|document| self.configure(&name, document, &path));
+                        configured.map_err(|error| error.in_file(&path))
+                    }
+                    (None, None) => Err(ConfigError::field(
+                        "configuration",
+                        "required unless path is set",
+                    )),
+                }
+            },
+        )?;
+        Ok(names)
+    }
+
+    fn configure(&mut self, plugin: &str, document: Value, file: &Path) -> Result<(), ConfigError> {
+        match plugin {
+            _ if !self.is_enabled(plugin) => tracing::warn!(
+                plugin,
+                "the configuration of an admission plugin has no effect: the plugin is not enabled"
+            ),
+            "PodSecurity" => self.pod_security = pod_security::Configuration::decode(document)?,
+            "EventRateLimit" => {
+                self.event_limits = event_rate_limit::Configuration::decode(document)?
+            }
+            "PodNodeSelector" => {
+                self.node_selectors = pod_node_selector::Configuration::decode(document)?
+            }
+            "PodTolerationRestriction" => {
+                self.tolerations = pod_toleration_restriction::Configuration::decode(document)?
+            }
+            "ImagePolicyWebhook" => {
+                self.image_policy = Some(image_policy::Configuration::decode(document, file)?)
+            }
+            _ => {
+                return Err(ConfigError::field(
+                    "kind",
+                    format!("no configuration of {plugin} is supported: remove this item"),
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! AuthenticationConfiguration: the issuers of JWTs, and where anonymous requests are allowed.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/apis/apiserver/validation`.
+
+use std::collections::HashSet;
+
+use config_files::{APISERVER_CONFIG, ConfigError, decode, decode_kind, each, parse, require};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::oidc::{JwtAuthenticator, JwtSpec, signing_algorithms};
+use crate::RequestInfo;
+
+const ISSUERS_LIMIT: usize = 64;
+/// A machine that joins reads the cluster's CA here, before it can safely send its token.
+const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+/// Load balancers have no credentials.
+const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Document {
+    jwt: Vec<JwtSpec>,
+    anonymous: Option<Anonymous>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Anonymous {
+    enabled: bool,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Condition {
+    path: String,
+}
+
+/// The flags that a configuration must agree with.
+#[derive(Clone, Debug, Default)]
+pub struct AuthenticationFlags {
+    pub anonymous_auth: Option<bool>,
+    pub service_account_issuers: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct AuthenticationConfiguration {
+    pub(super) jwt: Vec<JwtAuthenticator>,
+    anonymous: Option<Anonymous>,
+}
+
+impl AuthenticationConfiguration {
+    /// From a file's text. Issuers that `previous` has too keep their keys.
+    pub fn parse(
+        text: &str,
+        flags: &AuthenticationFlags,
+        previous: Option<&Self>,
+    ) -> Result<Self, ConfigError> {
+        let document: Document = decode_kind(
+            parse(text)?,
+            "AuthenticationConfiguration",
+            &APISERVER_CONFIG,
+        )?;
+        let mut configuration = Self::of_flags(flags, None, &[])?;
+        if let Some(anonymous) = document.anonymous {
+            require(
+                flags.anonymous_auth.is_none(),
+                "anonymous",
+                "must not be set together with --anonymous-auth",
+            )?;
+            let has_effect = anonymous.enabled || anonymous.conditions.is_empty();
+            require(
+                has_effect,
+                "anonymous.conditions",
+                "need anonymous.enabled: true",
+            )?;
+            configuration.anonymous = Some(anonymous);
+        }
+        require(
+            document.jwt.len() <= ISSUERS_LIMIT,
+            "jwt",
+            format!("must have at most {ISSUERS_LIMIT} items"),
+        )?;
+        let algorithms = signing_algorithms().map(str::to_owned);
+        let previous = previous.map_or(&[][..], |previous| &previous.jwt);
+        let mut urls = HashSet::new();
+        configuration.jwt = each("jwt", document.jwt, |spec| {
+            let jwt =
+                JwtAuthenticator::new(spec, &algorithms, &flags.service_account_issuers, previous)?;
+            require(
+                urls.insert(jwt.keys.issuer().to_owned()),
+                "issuer.url",
+                "another item has the same",
+            )?;
+            Ok(jwt)
+        })?;
+        Ok(configuration)
+    }
+
+    /// Without a file. `jwt` is what the `--oidc-…` flags say, in the form of an item of a file's `jwt`.
+    pub fn of_flags(
+        flags: &AuthenticationFlags,
+        jwt: Option<Value>,
+        algorithms: &[String],
+    ) -> Result<Self, ConfigError> {
+        let jwt = jwt.map(|spec| {
+            JwtAuthenticator::new(
+                decode(spec)?,
+                algorithms,
+                &flags.service_account_issuers,
+                &[],
+            )
+        });
+        Ok(Self {
+            jwt: Vec::from_iter(jwt.transpose()?),
+            anonymous: flags.anonymous_auth.map(|enabled| Anonymous {
+                enabled,
+                conditions: Vec::new(),
+            }),
+        })
+    }
+
+    /// Whether a request without credentials goes on to authorization (docs/adr/0082).
+    pub(super) fn allows_anonymous(&self, info: &RequestInfo) -> bool {
+        let reads = |path: &str| info.is_read_only() && info.path == path;
+        match &self.anonymous {
+            None => true,
+            Some(_) if reads(CLUSTER_INFO) => true,
+            Some(Anonymous { enabled: false, .. }) => PROBES.into_iter().any(reads),
+            Some(Anonymous { conditions, .. }) => {
+                conditions.is_empty() || conditions.iter().any(|one| one.path == info.path)
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Compact JSON Web Signatures and the public keys that verify them (RFC 7515, 7517). `jsonwebtoken` lacks ES512.
+
+use aws_lc_rs::signature::{
+    self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde_json::Value;
+
+enum Scheme {
+    Rsa(&'static RsaParameters),
+    Ecdsa(&'static EcdsaVerificationAlgorithm),
+}
+
+/// Neither `none` nor HMAC, whose key would be the public one.
+static ALGORITHMS: [(&str, Scheme); 9] = [
+    ("RS256", Scheme::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256)),
+    ("RS384", Scheme::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384)),
+    ("RS512", Scheme::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512)),
+    ("PS256", Scheme::Rsa(&signature::RSA_PSS_2048_8192_SHA256)),
+    ("PS384", Scheme::Rsa(&signature::RSA_PSS_2048_8192_SHA384)),
+    ("PS512", Scheme::Rsa(&signature::RSA_PSS_2048_8192_SHA512)),
+    ("ES256", Scheme::Ecdsa(&signature::ECDSA_P256_SHA256_FIXED)),
+    ("ES384", Scheme::Ecdsa(&signature::ECDSA_P384_SHA384_FIXED)),
+    ("ES512", Scheme::Ecdsa(&signature::ECDSA_P521_SHA512_FIXED)),
+];
+
+/// The algorithms that an OIDC issuer may sign with.
+pub fn signing_algorithms() -> [&'static str; 9] {
+    ALGORITHMS.each_ref().map(|(name, _)| *name)
+}
+
+#[derive(Deserialize)]
+pub(super) struct Header {
+    pub alg: String,
+    kid: Option<String>,
+    /// Extensions that a verifier must understand. None is known here.
+    crit: Option<Value>,
+}
+
+/// A token of which nothing is verified yet.
+pub(super) struct Jws<'a> {
+    pub header: Header,
+    pub claims: Value,
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+impl<'a> Jws<'a> {
+    pub fn parse(token: &'a str) -> Option<Self> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let bytes = |part| URL_SAFE_NO_PAD.decode(part).ok();
+        Some(Self {
+            header: serde_json::from_slice(&bytes(header)?).ok()?,
+            claims: serde_json::from_slice(&bytes(claims)?).ok()?,
+            signed,
+            signature: bytes(signature)?,
+        })
+    }
+}
+
+pub(super) struct Jwk {
+    id: Option<String>,
+    key: PublicKey,
+}
+
+enum PublicKey {
+    Rsa(RsaPublicKeyComponents<Vec<u8>>),
+    /// An uncompressed point. Its length tells the curves apart.
+    Ecdsa(Vec<u8>),
+}
+
+impl Jwk {
+    /// None for a key of another type or use.
+    pub fn parse(jwk: &Value) -> Option<Self> {
+        let bytes = |name: &str| {
+            URL_SAFE_NO_PAD
+                .decode(jwk[name].as_str()?.trim_end_matches('='))
+                .ok()
+        };
+        let number = |name| {
+            Some(
+                bytes(name)?
+                    .into_iter()
+                    .skip_while(|byte| *byte == 0)
+                    .collect(),
+            )
+        };
+        let key = match jwk["kty"].as_str().filter(|_| jwk["use"] != "enc")? {
+            "RSA" => PublicKey::Rsa(RsaPublicKeyComponents {
+                n: number("n")?,
+                e: number("e")?,
+            }),
+            "EC" => PublicKey::Ecdsa([vec![4], bytes("x")?, bytes("y")?].concat()),
+            _ => return None,
+        };
+        Some(Self {
+            id: jwk["kid"].as_str().map(str::to_owned),
+            key,
+        })
+    }
+
+    pub fn has_signed(&self, token: &Jws<'_>) -> bool {
+        let Header { alg, kid, crit } = &token.header;
+        if crit.is_some() || (kid.as_ref().is_some_and(|id| !id.is_empty()) && *kid != self.id) {
+            return false;
+        }
+        let (message, signature) = (token.signed.as_bytes(), &token.signature);
+        match (ALGORITHMS.iter().find(|(name, _)| name == alg), &self.key) {
+            (Some((_, Scheme::Rsa(scheme))), PublicKey::Rsa(key)) => {
+                key.verify(scheme, message, signature).is_ok()
+            }
+            (Some((_, Scheme::Ecdsa(scheme))), PublicKey::Ecdsa(point)) => {
+                UnparsedPublicKey::new(*scheme, point)
+                    .verify(message, signature)
+                    .is_ok()
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! config-files: the files that configure the API server: strict decoding, errors that name the field, and reloading.
+//!
+//! It knows no kind of configuration.
+//!
+//! Upstream: `pkg/kubeapiserver/options`.
+
+mod reloadable;
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use reloadable::Reloadable;
+
+/// The versions of AuthenticationConfiguration, AuthorizationConfiguration and AdmissionConfiguration.
+pub const APISERVER_CONFIG: [&str; 4] = [
+    "apiserver.config.k8s.io/v1",
+    "apiserver.config.k8s.io/v1beta1",
+    "apiserver.config.k8s.io/v1alpha1",
+    "apiserver.k8s.io/v1alpha1",
+];
+
+/// Why a configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("cannot read {}: {cause}", path.display())]
+    Read {
+        path: PathBuf,
+        cause: std::io::Error,
+    },
+    #[error("this is not YAML: {0}")]
+    Syntax(String),
+    #[error("{field}: {reason}")]
+    Field { field: String, reason: String },
+    #[error("{}: {cause}", path.display())]
+    File { path: PathBuf, cause: Box<Self> },
+}
+
+impl ConfigError {
+    pub fn field(field: impl Display, reason: impl Display) -> Self {
+        Self::Field {
+            field: field.to_string(),
+            reason: reason.to_string(),
+        }
+    }
+
+    /// The same error, of something that `parent` holds or names.
+    pub fn below(self, parent: impl Display) -> Self {
+        match self {
+            Self::Field { field, reason } => Self::field(format!("{parent}.{field}"), reason),
+            other => Self::field(parent, other),
+        }
+    }
+
+    pub fn in_file(self, path: &Path) -> Self {
+        Self::File {
+            path: path.to_owned(),
+            cause: Box::new(self),
+        }
+    }
+}
+
+/// An error about `field` unless the condition holds.
+pub fn require(holds: bool, field: &str, reason: impl Display) -> Result<(), ConfigError> {
+    holds
+        .then_some(())
+        .ok_or_else(|| ConfigError::field(field, reason))
+}
+
+/// Converts the items of the list `field`. An error names its item.
+pub fn each<T, U>(
+    field: &str,
+    items: impl IntoIterator<Item = T>,
+    mut convert: impl FnMut(T) -> Result<U, ConfigError>,
+) -> Result<Vec<U>, ConfigError> {
+    let one = |(at, item)| convert(item).map_err(|error| error.below(format!("{field}[{at}]")));
+    items.into_iter().enumerate().map(one).collect()
+}
+
+pub fn read(path: &Path) -> Result<String, ConfigError> {
+    text_file::read(path).map_err(|cause| ConfigError::Read {
+        path: path.to_owned(),
+        cause,
+    })
+}
+
+/// A path that `file` names: a relative one starts at the file's directory.
+pub fn beside(file: &Path, named: &Path) -> PathBuf {
+    file.parent().unwrap_or(file).join(named)
+}
+
+/// YAML or JSON. As in Go, a field without a value is absent.
+pub fn parse(text: &str) -> Result<Value, ConfigError> {
+    let mut document = serde_saphyr::from_str(text).map_err(|error| {
+        // The other lines quote the file, which may hold credentials.
+        ConfigError::Syntax(error.to_string().lines().take(1).collect())
+    })?;
+    drop_nulls(&mut document);
+    Ok(document)
+}
+
+fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
+        _ => {}
+    }
+}
+
+pub fn decode<T: DeserializeOwned>(document: Value) -> Result<T, ConfigError> {
+    serde_path_to_error::deserialize(document)
+        .map_err(|error| ConfigError::field(error.path(), error.inner()))
+}
+
+/// Decodes a document of this kind and of one of these versions. `T` has the other fields.
+pub fn decode_kind<T: DeserializeOwned>(
+    mut document: Value,
+    kind: &str,
+    versions: &[&str],
+) -> Result<T, ConfigError> {
+    let mut take = |field: &str| {
+        document
+            .as_object_mut()
+            .and_then(|fields| fields.remove(field))
+            .unwrap_or_default()
+    };
+    require(take("kind") == kind, "kind", format!("expected {kind}"))?;
+    let version = take("apiVersion");
+    let is_known = versions.iter().any(|known| version == *known);
+    require(is_known, "apiVersion", format!("expected {}", versions[0]))?;
+    decode(document)
+}
+
+/// A short digest by which masters compare a setting. Blank lines and comment lines do not count.
+pub fn fingerprint(text: &str) -> String {
+    let lines = text.lines().map(str::trim_end);
+    let lines: Vec<_> = lines
+        .filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'))
+        .collect();
+    hex::encode(&digest(&SHA256, lines.join("\n").as_bytes()).as_ref()[..4])
+}

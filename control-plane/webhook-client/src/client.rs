@@ -1,0 +1,107 @@
+//! HTTP requests with a limit on the size of their responses. The proxy variables apply, except to loopback addresses.
+
+use std::error::Error;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use dialer::{Trust, client_tls};
+use reqwest::{Client, ClientBuilder, RequestBuilder, Url};
+use rustls::ClientConfig;
+use serde::de::DeserializeOwned;
+
+const RESPONSE_BYTES_LIMIT: usize = 1 << 20;
+const GET_TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_CONNECTIONS: usize = 32;
+
+/// Why a server gave no usable response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    #[error("{0}")]
+    Connect(String),
+    #[error("{0}")]
+    Transport(String),
+    #[error("the server responded with status {0}")]
+    Status(u16),
+    #[error("invalid response: {0}")]
+    Response(String),
+    #[error("timed out")]
+    Timeout,
+    #[error("too many calls are in flight")]
+    Busy,
+}
+
+impl From<reqwest::Error> for CallError {
+    fn from(error: reqwest::Error) -> Self {
+        // A URL may hold a credential.
+        let error = error.without_url();
+        let causes = std::iter::successors(error.source(), |&cause| cause.source());
+        let cause = causes.last().unwrap_or(&error).to_string();
+        match (error.is_timeout(), error.is_connect()) {
+            (true, _) => Self::Timeout,
+            (_, true) => Self::Connect(cause),
+            _ => Self::Transport(cause),
+        }
+    }
+}
+
+impl From<serde_json::Error> for CallError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Response(error.to_string())
+    }
+}
+
+pub(crate) fn builder(server: &Url, tls: ClientConfig) -> ClientBuilder {
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .pool_max_idle_per_host(IDLE_CONNECTIONS)
+        .user_agent("kube-apiserver");
+    let host = server
+        .host_str()
+        .unwrap_or_default()
+        .trim_matches(['[', ']']);
+    match host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
+        true => builder.no_proxy(),
+        false => builder,
+    }
+}
+
+/// The body of a successful response.
+pub(crate) async fn send(request: RequestBuilder) -> Result<Vec<u8>, CallError> {
+    let mut response = request.send().await?;
+    if !response.status().is_success() {
+        return Err(CallError::Status(response.status().as_u16()));
+    }
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        if body.len() > RESPONSE_BYTES_LIMIT {
+            return Err(CallError::Response("larger than 1 MiB".into()));
+        }
+    }
+    Ok(body)
+}
+
+/// Fetches documents, only by HTTPS. Cheap to clone.
+#[derive(Clone)]
+pub struct HttpsClient(Client);
+
+impl HttpsClient {
+    /// For `server` and the URLs that it refers to. An empty bundle means the system's CAs.
+    pub fn new(server: &Url, ca_bundle: &str) -> Result<Self, CallError> {
+        let tls = client_tls(Trust::Bundle(ca_bundle.as_bytes()), None);
+        let tls = tls.map_err(|error| CallError::Connect(error.to_string()))?;
+        Ok(Self(builder(server, tls).https_only(true).build()?))
+    }
+
+    pub async fn get(&self, url: &str, token: Option<&str>) -> Result<Vec<u8>, CallError> {
+        let mut request = self.0.get(url).timeout(GET_TIMEOUT);
+        if let Some(token) = token {
+            request = request.bearer_auth(token);
+        }
+        send(request).await
+    }
+
+    pub async fn get_json<T: DeserializeOwned>(&self, url: &str) -> Result<T, CallError> {
+        Ok(serde_json::from_slice(&self.get(url, None).await?)?)
+    }
+}

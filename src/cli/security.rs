@@ -1,0 +1,149 @@
+//! Flags of authentication, authorization and admission, named as kube-apiserver's, and the digests by which masters compare them.
+
+mod authentication;
+mod authorization;
+mod oidc;
+mod service_accounts;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+
+use admission::AdmissionOptions;
+use anyhow::{Context, Result};
+use api_server::{AuditConfig, SecurityOptions};
+use clap::Args;
+use config_files::fingerprint;
+use webhook_client::Webhook;
+
+use super::ServerArgs;
+
+/// The same on all masters.
+#[derive(Args, Debug, Clone)]
+pub struct SecurityArgs {
+    #[command(flatten, next_help_heading = "Authentication")]
+    authentication: authentication::AuthenticationArgs,
+    #[command(flatten, next_help_heading = "Service accounts")]
+    service_accounts: service_accounts::ServiceAccountArgs,
+    #[command(flatten, next_help_heading = "Authorization")]
+    authorization: authorization::AuthorizationArgs,
+    /// Admission plugins to run beside the default ones: AlwaysPullImages, DenyServiceExternalIPs, EventRateLimit,
+    /// ExtendedResourceToleration, ImagePolicyWebhook, LimitPodHardAntiAffinityTopology, OwnerReferencesPermissionEnforcement,
+    /// PodNodeSelector, PodTolerationRestriction.
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        help_heading = "Admission"
+    )]
+    enable_admission_plugins: Vec<String>,
+    /// Default admission plugins not to run.
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        help_heading = "Admission"
+    )]
+    disable_admission_plugins: Vec<String>,
+    /// AdmissionConfiguration file: the default Pod Security level and its exemptions, and the settings of other plugins.
+    #[arg(long, value_name = "FILE", help_heading = "Admission")]
+    admission_control_config_file: Option<PathBuf>,
+}
+
+/// By flag, the digest of what it says. A default has none.
+#[derive(Clone, Default)]
+struct Fingerprints(BTreeMap<&'static str, String>);
+
+impl Fingerprints {
+    fn add(&mut self, flag: &'static str, setting: Option<impl Debug>) {
+        self.0
+            .extend(setting.map(|setting| (flag, fingerprint(&format!("{setting:?}")))));
+    }
+
+    fn add_unless_default<T: Debug + Default>(&mut self, flag: &'static str, setting: &T) {
+        self.add(
+            flag,
+            (format!("{setting:?}") != format!("{:?}", T::default())).then_some(setting),
+        );
+    }
+}
+
+/// What the flags and their files say.
+#[derive(Clone)]
+pub struct Security {
+    pub options: SecurityOptions,
+    pub audit: Option<AuditConfig>,
+    at_start: Fingerprints,
+}
+
+impl Security {
+    /// Reads and validates every file, and connects to nothing.
+    pub fn load(server: &ServerArgs) -> Result<Self> {
+        let args = &server.security;
+        let mut at_start = Fingerprints::default();
+        let service_accounts = args.service_accounts.load()?;
+        let file = args.admission_control_config_file.as_deref();
+        let options = SecurityOptions {
+            authentication: args
+                .authentication
+                .load(&service_accounts.issuers, &mut at_start)?,
+            authorization: args.authorization.load(&mut at_start)?,
+            service_accounts,
+            admission: AdmissionOptions::load(
+                &args.enable_admission_plugins,
+                &args.disable_admission_plugins,
+                file,
+            )?,
+        };
+        let audit = server.audit.config(&server.data_dir.join("server"))?;
+        let policy = audit
+            .as_ref()
+            .and_then(|audit| audit.policy_file.as_deref());
+        let policy = policy
+            .map(config_files::read)
+            .transpose()
+            .context("--audit-policy-file")?;
+        at_start.add("--audit-policy-file", policy.as_deref().map(fingerprint));
+        at_start.add(
+            "--audit-webhook-*",
+            audit
+                .as_ref()
+                .and_then(|audit| Some(audit.webhook.as_ref()?.webhook.to_string())),
+        );
+        at_start.add_unless_default(
+            "--service-account-* or --api-audiences",
+            &options.service_accounts,
+        );
+        at_start.add_unless_default(
+            "--*-admission-plugins or --admission-control-config-file",
+            &options.admission,
+        );
+        Ok(Self {
+            options,
+            audit,
+            at_start,
+        })
+    }
+
+    /// Of what is in effect now. The paths of files do not count.
+    pub fn fingerprints(&self) -> BTreeMap<&'static str, String> {
+        let SecurityOptions {
+            authentication,
+            authorization,
+            ..
+        } = &self.options;
+        let mut all = self.at_start.clone();
+        all.add(
+            "--authentication-config",
+            authentication.configuration.fingerprint(),
+        );
+        all.add("--token-auth-file", authentication.token_file.fingerprint());
+        all.add("--authorization-config", authorization.fingerprint());
+        all.0
+    }
+}
+
+/// The webhook of the kubeconfig that `flag` names.
+pub(super) fn webhook(flag: &'static str, file: Option<&Path>) -> Result<Option<Webhook>> {
+    file.map(Webhook::load).transpose().context(flag)
+}

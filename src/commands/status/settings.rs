@@ -1,0 +1,32 @@
+//! Masters that differ in authentication, authorization, admission or audit treat the same request differently.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A problem for each setting that is not the same everywhere. Each master comes with its digests by flag.
+pub(super) fn differences(masters: &[(&str, &BTreeMap<String, String>)]) -> Vec<String> {
+    let flags: BTreeSet<&String> = masters
+        .iter()
+        .flat_map(|(_, digests)| digests.keys())
+        .collect();
+    let difference = |flag: &String| {
+        let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, digests) in masters {
+            groups
+                .entry(digests.get(flag).map_or("the default", String::as_str))
+                .or_default()
+                .push(name);
+        }
+        let groups: Vec<_> = groups
+            .iter()
+            .map(|(digest, names)| format!("{digest} on {}", names.join(", ")))
+            .collect();
+        let fix = "give all masters the same flags and files, and restart those whose flags change";
+        (groups.len() > 1).then(|| {
+            format!(
+                "settings: they differ in {flag} ({}). Fix: {fix}",
+                groups.join("; ")
+            )
+        })
+    };
+    flags.into_iter().filter_map(difference).collect()
+}
