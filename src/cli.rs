@@ -12,7 +12,9 @@ mod feature_gates;
 pub mod import;
 pub mod inflight;
 pub mod install;
+mod k3s;
 mod known_flags;
+pub mod kubeconfig;
 pub mod kubelet;
 pub mod metrics;
 pub mod network;
@@ -163,7 +165,8 @@ pub struct ServerArgs {
     /// Directory for all state. A directory of another cluster is rejected.
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// YAML file with the same names as these flags, e.g. `https-port: 6443`. Command-line flags take precedence.
+    /// YAML file with the same names as these flags, e.g. `https-port: 6443`, or k3s' config.yaml; FILE.d/*.yaml is read too.
+    /// Command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Address that the API listens on. With an IPv6 advertise address, 0.0.0.0 means both families, as `::` does.
@@ -227,9 +230,8 @@ pub struct ServerArgs {
     /// Additional host name or IP address (SAN) for the API server's certificate. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name, help_heading = "Network")]
     pub tls_san: Vec<String>,
-    /// Also write the admin kubeconfig here (mode 600).
-    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
-    pub write_kubeconfig: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Cluster")]
+    pub kubeconfig: kubeconfig::KubeconfigArgs,
     /// Do not run a node agent: this master runs no pods.
     #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,
@@ -253,6 +255,14 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub controllers: ControllerList,
+    /// Number of terminated pods that are kept; older ones are deleted. 0 keeps all.
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        default_value_t = 12_500,
+        help_heading = "Cluster"
+    )]
+    pub terminated_pod_gc_threshold: usize,
     /// Scheduler configuration file (KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1): profiles, plugins and their
     /// arguments. Use the same file on all masters.
     #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]
@@ -302,7 +312,8 @@ pub struct AgentArgs {
     /// Directory for all state.
     #[arg(long, value_name = "DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// YAML file with the same names as these flags, e.g. `node-name: edge-1`. Command-line flags take precedence.
+    /// YAML file with the same names as these flags, e.g. `node-name: edge-1`, or k3s' config.yaml; FILE.d/*.yaml is read too.
+    /// Command-line flags take precedence.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Name of the Node object [default: the hostname].
@@ -526,6 +537,9 @@ pub struct LogArgs {
     /// Log format.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
+    /// About k3s' words that have no effect.
+    #[arg(skip)]
+    pub notices: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

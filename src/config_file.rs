@@ -1,5 +1,6 @@
 //! The configuration file: YAML with the flags' names. A flag's type decides what its value means, not YAML's guess.
 
+mod drop_ins;
 mod written;
 
 use std::any::TypeId;
@@ -10,6 +11,7 @@ use clap::{Arg, ArgAction, Command};
 use serde_json::{Map, Value};
 
 use crate::cli::kubelet;
+pub use drop_ins::Configuration;
 
 /// Flags whose one value is a whole list: given twice, the last one counts.
 const WHOLE_LISTS: [&str; 8] = [
@@ -22,11 +24,6 @@ const WHOLE_LISTS: [&str; 8] = [
     "node-ip",
     "service-cidr",
 ];
-
-/// What a file says, as flags of `command`.
-pub fn flags(file: &Path, command: &Command) -> Result<Vec<String>> {
-    flags_of(read(file, command)?, command).with_context(|| in_file(file))
-}
 
 /// The names and values of a file.
 pub fn read(file: &Path, command: &Command) -> Result<Map<String, Value>> {
@@ -63,7 +60,7 @@ pub fn parse(text: &str, command: &Command) -> Result<Map<String, Value>> {
     let mut found = Map::new();
     for (key, value) in entries {
         let name = key.trim_start_matches('-').to_lowercase().replace('_', "-");
-        let value = match find(command, &name) {
+        let value = match find(command, name.trim_end_matches('+')) {
             Some(flag) => meant(flag, value, &written[key]),
             None => value.clone(),
         };
@@ -89,7 +86,8 @@ fn yaml(text: &str) -> Result<(Value, Value)> {
     Ok((typed, written))
 }
 
-fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+/// The flag of a name or an alias.
+pub fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     let mut flags = command.get_arguments();
     flags.find(|flag| {
         flag.get_long() == Some(name) || flag.get_all_aliases().unwrap_or_default().contains(&name)

@@ -5,18 +5,25 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::version::{self, Version};
 
 /// The directories that Xebec makes in a data directory.
 const PARTS: [&str; 3] = ["server", "agent", "witness"];
+/// What only k3s keeps in its data directory, whose parts have the same names.
+const OF_K3S: [&str; 2] = ["server/cred", "agent/k3scontroller.kubeconfig"];
 const VERSION: &str = "version";
 /// A process that was killed has ended within this.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Refuses data of a version that is too far ahead of this program's.
+/// Refuses data of k3s, or of a version that is too far ahead of this program's.
 pub fn check(data_dir: &Path) -> Result<()> {
+    ensure!(
+        !OF_K3S.iter().any(|name| data_dir.join(name).exists()),
+        "{} is the data directory of k3s: give another --data-dir; `xebec import` takes its cluster over",
+        data_dir.display()
+    );
     for part in PARTS {
         let folder = data_dir.join(part);
         if let Some(last) = recorded(&folder)? {

@@ -30,5 +30,8 @@ pub fn init(args: &LogArgs) -> Result<()> {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
     }
+    for notice in &args.notices {
+        tracing::warn!("{notice}");
+    }
     Ok(())
 }

@@ -74,8 +74,9 @@ impl Service {
 
     /// The data directory of its configuration.
     pub fn data_dir(self) -> Result<PathBuf> {
-        let settings = config_file::read(&self.config_file(), &cli::subcommand(self.role))?;
-        let named = settings.get("data-dir").and_then(|dir| dir.as_str());
+        let settings = config_file::Configuration::WithDropIns(&self.config_file())
+            .entries(&cli::subcommand(self.role))?;
+        let named = settings.get("data-dir").and_then(|(_, dir)| dir.as_str());
         // A service runs in the root directory.
         Ok(Path::new("/").join(named.unwrap_or(cli::DATA_DIR)))
     }

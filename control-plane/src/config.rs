@@ -34,8 +34,10 @@ pub struct ControlPlaneConfig {
     pub audit: Option<AuditConfig>,
     /// Authentication, authorization and admission.
     pub security: SecurityOptions,
-    /// An additional path for the admin kubeconfig.
-    pub write_kubeconfig: Option<PathBuf>,
+    /// A copy of the admin kubeconfig.
+    pub write_kubeconfig: Option<pki::KubeconfigFile>,
+    /// Terminated pods that are kept; 0 for all.
+    pub terminated_pod_gc_threshold: usize,
     /// Which controllers run where this master leads.
     pub controllers: ControllerList,
     /// How the scheduler works.

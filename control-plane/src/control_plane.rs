@@ -274,8 +274,9 @@ fn write_kubeconfigs(
 ) -> Result<PathBuf, PkiError> {
     let kubeconfig = config.directory.join("admin.kubeconfig");
     pki.write_admin_kubeconfig(&kubeconfig, own_url)?;
-    if let Some(path) = &config.write_kubeconfig {
-        pki.write_admin_kubeconfig(path, url)?;
+    if let Some(copy) = &config.write_kubeconfig {
+        pki.keep_admin_kubeconfig(copy.clone(), url)?;
+        tracing::info!(file = %copy.path.display(), "wrote a copy of the admin kubeconfig");
     }
     Ok(kubeconfig)
 }
@@ -422,6 +423,7 @@ pub(crate) fn options(
         }),
         sign_account_token: Some(sign_account_token(pki.token_keys())),
         node_monitor_grace_period: config.node_monitor_grace_period,
+        terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,
         ..Options::default()
     })
 }

@@ -1,25 +1,27 @@
 //! From the process's arguments, environment and files to the command: nothing else reads them.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::error::{ContextKind, ContextValue};
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 use super::etcd_line::Line;
 use super::install::{CheckArgs, InstallArgs, Role, settings};
+use super::k3s::{self, Environment, Translation};
 use super::known_flags::KnownFlags;
 use super::{Cli, Command};
-use crate::config_file;
+use crate::config_file::Configuration;
 use crate::service::Service;
 
 const STORE: &str = "store";
+const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 
 /// The command that was asked for. Ends the process with clap's message where the arguments are wrong or ask for help.
 ///
 /// # Errors
-/// A configuration file that cannot be read, and flags of etcd or settings of the kubelet that are refused.
+/// A configuration file that cannot be read, and flags of etcd or k3s or settings of the kubelet that are refused.
 pub fn parse(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -51,18 +53,32 @@ pub fn parse_flags(
     if arguments.get(1).is_some_and(|command| command == STORE) {
         return parse_store(arguments, environment);
     }
-    let name = arguments.get(1).and_then(|name| name.to_str());
-    match (name, file_of(&arguments)) {
-        (Some("server" | "agent" | "witness"), Some(file)) => {
-            Ok(Cli::from_arg_matches(&with_file(arguments, 1, &file)?)?)
-        }
-        (Some("install" | "check"), file) => parse_with_role(arguments, file),
-        _ => Ok(Cli::parse_from(arguments)),
+    let environment: Environment = environment.into_iter().collect();
+    let name = arguments.get(1).cloned().unwrap_or_default();
+    k3s::check_command(&name)?;
+    let file = file_of(&arguments, &environment);
+    if name == "install" || name == "check" {
+        return parse_with_role(arguments, file, &environment);
     }
+    let Some(service) = Service::ALL
+        .into_iter()
+        .find(|service| name == service.role)
+    else {
+        return Ok(Cli::parse_from(arguments));
+    };
+    let file = file.as_deref().map(Configuration::WithDropIns);
+    parse_line(
+        &arguments[..2],
+        gather(service, &environment, file, &arguments[2..])?,
+    )
 }
 
 /// `install` and `check` begin from the installed configuration, unless another file is named.
-fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>) -> Result<Cli> {
+fn parse_with_role(
+    mut arguments: Vec<OsString>,
+    named: Option<PathBuf>,
+    environment: &Environment,
+) -> Result<Cli> {
     if arguments.len() == 2 && arguments[1] == "check" {
         arguments.push(
             Service::configured()
@@ -91,25 +107,40 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>) -> Resu
         return Ok(Cli::parse_from(arguments));
     };
     let installed = Some(service.config_file()).filter(|file| file.exists());
-    let matches = match named.as_ref().or(installed.as_ref()) {
-        Some(file) => with_file(arguments, place, file)?,
-        None => Cli::command().get_matches_from(arguments),
-    };
-    let mut cli = Cli::from_arg_matches(&matches)?;
-    let of_role = matches
-        .subcommand()
-        .and_then(|(_, of)| of.subcommand_matches(service.role));
-    if let (Command::Install(args), Some(given)) = (&mut cli.command, of_role) {
-        let command = subcommand(service.role);
-        let before = installed.and_then(|file| {
-            let flags = config_file::flags(&file, &command).ok()?;
-            let matches = command
-                .clone()
-                .no_binary_name(true)
-                .try_get_matches_from(flags);
-            settings(&command, &matches.ok()?).ok()
-        });
-        args.settings = Some(settings(&command, given)?).filter(|now| Some(now) != before.as_ref());
+    let (head, rest) = arguments.split_at(place + 1);
+    let file = named.as_deref().or(installed.as_deref());
+    let mut cli = parse_line(
+        head,
+        gather(
+            service,
+            environment,
+            file.map(Configuration::WithDropIns),
+            rest,
+        )?,
+    )?;
+    if let Command::Install(args) = &mut cli.command {
+        let saved = |environment, file, rest| {
+            let line = gather(service, environment, file, rest)?;
+            // A drop-in file may have a flag that is required.
+            let all = Cli::command()
+                .ignore_errors(true)
+                .try_get_matches_from(head.iter().chain(&line.arguments))?;
+            let given = all
+                .subcommand()
+                .and_then(|(_, of)| of.subcommand_matches(service.role));
+            settings(&subcommand(service.role), given.context("expected a role")?)
+        };
+        // The service reads its own drop-in files at each start.
+        let own = installed.as_deref().map(Configuration::Alone);
+        let source = if file == installed.as_deref() {
+            own
+        } else {
+            file.map(Configuration::WithDropIns)
+        };
+        let no_variables = Environment::new();
+        let before = own.and_then(|own| saved(&no_variables, Some(own), &[]).ok());
+        args.settings =
+            Some(saved(environment, source, rest)?).filter(|now| Some(now) != before.as_ref());
     }
     Ok(cli)
 }
@@ -120,31 +151,66 @@ pub fn subcommand(name: &str) -> clap::Command {
     found.expect("callers name a subcommand")
 }
 
-fn file_of(arguments: &[OsString]) -> Option<PathBuf> {
+/// The configuration file that a flag or k3s' variable names.
+fn file_of(arguments: &[OsString], environment: &Environment) -> Option<PathBuf> {
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let text = argument.to_string_lossy();
-        if text == "--config" {
+        if matches!(&*text, "--config" | "-config" | "-c") {
             return rest.next().map(PathBuf::from);
         }
-        if let Some(file) = text.strip_prefix("--config=") {
+        if let Some(("--config" | "-config" | "-c", file)) = text.split_once('=') {
             return Some(file.into());
         }
     }
-    None
+    let variable = environment.get(OsStr::new("K3S_CONFIG_FILE"));
+    variable.filter(|file| !file.is_empty()).map(PathBuf::from)
 }
 
-/// Puts the file's flags behind the subcommand at `place`, so that those of the command line win.
-fn with_file(mut arguments: Vec<OsString>, place: usize, file: &Path) -> Result<ArgMatches> {
-    let flags = config_file::flags(file, &subcommand(&arguments[place].to_string_lossy()))?;
-    let behind = place + 1;
-    arguments.splice(behind..behind, flags.iter().map(OsString::from));
-    let source = |name: &str| {
-        let sets = |flag: &String| flag[2..].split('=').next() == Some(name);
-        flags.iter().any(sets).then(|| file.display().to_string())
-    };
-    let matches = Cli::command().try_get_matches_from(arguments);
-    Ok(matches.unwrap_or_else(|error| refuse(&error, source)))
+/// A role's flags from the environment, the file and the command line. Later ones win.
+fn gather(
+    service: Service,
+    environment: &Environment,
+    file: Option<Configuration<'_>>,
+    arguments: &[OsString],
+) -> Result<k3s::Line> {
+    let command = subcommand(service.role);
+    let mut translation = Translation::new(&command, environment);
+    for (source, flags) in file
+        .map(|file| file.flags(&command))
+        .transpose()?
+        .unwrap_or_default()
+    {
+        translation.add(
+            &Vec::from_iter(flags.into_iter().map(OsString::from)),
+            Some(&source),
+        );
+    }
+    translation.add(arguments, None);
+    let mut line = translation.finish()?;
+    if file.is_none() && Path::new(K3S_CONFIG).exists() {
+        line.notices.push(format!(
+            "{K3S_CONFIG} has no effect unless --config names it"
+        ));
+    }
+    Ok(line)
+}
+
+/// `head` is the command line up to the role.
+fn parse_line(head: &[OsString], line: k3s::Line) -> Result<Cli> {
+    let matches = Cli::command().try_get_matches_from(head.iter().chain(&line.arguments));
+    let matches =
+        matches.unwrap_or_else(|error| refuse(&error, |name| line.sources.get(name).cloned()));
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    match &mut cli.command {
+        Command::Server(args) => args.log.notices = line.notices,
+        Command::Agent(args) => args.log.notices = line.notices,
+        _ => line
+            .notices
+            .iter()
+            .for_each(|notice| eprintln!("note: {notice}")),
+    }
+    Ok(cli)
 }
 
 fn parse_store(

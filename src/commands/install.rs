@@ -279,7 +279,10 @@ async fn greet(args: &ServerArgs) -> Result<()> {
     }
     println!(
         "This master is ready.\n\n  export KUBECONFIG={}\n  kubectl get nodes",
-        cluster.path().display()
+        args.kubeconfig
+            .file()
+            .map_or_else(|| cluster.path(), |copy| copy.path)
+            .display()
     );
     Ok(())
 }

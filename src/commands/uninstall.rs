@@ -58,6 +58,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             service.environment_file(),
             service.previous_config_file(),
             config,
+            crate::cli::kubeconfig::SHARED.into(),
             LOCAL.into(),
         ]);
     }

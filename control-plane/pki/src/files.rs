@@ -1,8 +1,8 @@
 //! Reading and writing of PEM files: whole or not at all, keys for their owner only.
 
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
 
 use atomic_file::Draft;
 use rcgen::KeyPair;
@@ -43,6 +43,33 @@ pub fn read_if_there(path: &Path) -> Result<Option<String>, PkiError> {
 /// A crash leaves the old or the new file.
 pub fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), PkiError> {
     write_all(&[(path, data, mode)])
+}
+
+/// Where a kubeconfig goes, and who may read it besides its owner.
+#[derive(Clone, Debug)]
+pub struct KubeconfigFile {
+    pub path: PathBuf,
+    pub mode: Option<u32>,
+    pub group: Option<u32>,
+}
+
+impl KubeconfigFile {
+    pub(super) fn write(&self, text: &str) -> Result<(), PkiError> {
+        let path = &self.path;
+        if read_if_there(path)?.as_deref() != Some(text) {
+            path.parent()
+                .map_or(Ok(()), fs::create_dir_all)
+                .map_err(error("create", path))?;
+            write(path, text.as_bytes(), PRIVATE)?;
+        }
+        if self.group.is_some() {
+            chown(path, None, self.group).map_err(error("set the group of", path))?;
+        }
+        let set_mode = |mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+        self.mode
+            .map_or(Ok(()), set_mode)
+            .map_err(error("set the mode of", path))
+    }
 }
 
 /// Replaces none before all are written, so that a full disk does not part a certificate from its key.

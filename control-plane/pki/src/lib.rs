@@ -38,6 +38,7 @@ use profile::Profile;
 use store_pki::StorePki;
 
 pub use client_trust::{ClientCertificate, ClientTrust, PeerCertificate};
+pub use files::KubeconfigFile;
 pub use kubeconfig::{cluster_info, kubeconfig, with_ca};
 pub use rotation::{
     CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates,
@@ -158,7 +159,7 @@ struct Issued {
     /// This machine's node: client and serving certificate.
     node: Option<[Profile; 2]>,
     /// The administrator's kubeconfigs, with the server's URL.
-    kubeconfigs: Vec<(PathBuf, String)>,
+    kubeconfigs: Vec<(KubeconfigFile, String)>,
     /// A further name of the API server.
     api_vip: Option<IpAddr>,
 }
@@ -223,8 +224,8 @@ impl Pki {
         serving.replace(&ca.ensure(dir, &Profile::apiserver(&with_vip), now)?)?;
         kubelet_client.replace(&ca.ensure(dir, &Profile::kubelet_client(), now)?)?;
         let admin = ca.ensure(dir, &Profile::admin(), now)?;
-        for (path, url) in &issued.kubeconfigs {
-            self.write_kubeconfig(path, url, &admin)?;
+        for (file, url) in &issued.kubeconfigs {
+            self.write_kubeconfig(file, url, &admin)?;
         }
         for profile in issued.node.iter().flatten() {
             ca.ensure(dir, profile, now)?;
@@ -418,18 +419,40 @@ impl Pki {
 
     /// Writes the administrator's kubeconfig (mode 600) for the server at `url`, and again when its certificate is renewed.
     pub fn write_admin_kubeconfig(&self, path: &Path, url: &str) -> Result<(), PkiError> {
-        self.write_kubeconfig(path, url, &self.admin()?)?;
-        let kubeconfigs = &mut self.0.issued.lock().kubeconfigs;
-        kubeconfigs.push((path.to_owned(), url.to_owned()));
+        self.keep_admin_kubeconfig(
+            KubeconfigFile {
+                path: path.to_owned(),
+                mode: None,
+                group: None,
+            },
+            url,
+        )
+    }
+
+    /// The same with another mode or group.
+    pub fn keep_admin_kubeconfig(&self, file: KubeconfigFile, url: &str) -> Result<(), PkiError> {
+        self.write_kubeconfig(&file, url, &self.admin()?)?;
+        self.0
+            .issued
+            .lock()
+            .kubeconfigs
+            .push((file, url.to_owned()));
         Ok(())
     }
 
-    fn write_kubeconfig(&self, path: &Path, url: &str, admin: &KeyPairPem) -> Result<(), PkiError> {
-        let text = kubeconfig("xebec", url, &self.ca_pem(), "kubernetes-admin", admin);
-        if files::read_if_there(path)?.as_deref() == Some(&text) {
-            return Ok(());
-        }
-        files::write(path, text.as_bytes(), files::PRIVATE)
+    fn write_kubeconfig(
+        &self,
+        file: &KubeconfigFile,
+        url: &str,
+        admin: &KeyPairPem,
+    ) -> Result<(), PkiError> {
+        file.write(&kubeconfig(
+            "xebec",
+            url,
+            &self.ca_pem(),
+            "kubernetes-admin",
+            admin,
+        ))
     }
 
     fn issue(&self, authority: &Authority, profile: &Profile) -> Result<KeyPairPem, PkiError> {

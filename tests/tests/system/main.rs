@@ -3,6 +3,7 @@
 mod addons;
 mod api;
 mod chaos;
+mod k3s;
 mod long;
 mod manual;
 mod masters;

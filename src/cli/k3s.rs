@@ -1,0 +1,256 @@
+//! Translates k3s' flags and `K3S_…` variables into Xebec's flags, before clap sees them. What is no word of k3s passes unchanged.
+
+#[cfg(test)]
+mod page;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+
+use anyhow::{Result, bail, ensure};
+use clap::Command;
+
+use super::{boolean, subcommand};
+use crate::config_file::find;
+use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
+
+pub type Environment = BTreeMap<OsString, OsString>;
+
+/// Says what to run instead of a command that only k3s has.
+pub fn check_command(name: &OsStr) -> Result<()> {
+    match COMMANDS.iter().find(|(command, _)| name == *command) {
+        Some((command, instead)) => bail!("`{command}` is a command of k3s: use `{instead}`"),
+        None => Ok(()),
+    }
+}
+
+/// The flags of one command, gathered from the weakest source to the strongest.
+pub struct Translation<'c> {
+    command: &'c Command,
+    line: Line,
+    errors: Vec<String>,
+    /// Where the last token came from, if it is one of k3s.
+    foreign_token: Option<String>,
+}
+
+#[derive(Default)]
+pub struct Line {
+    pub arguments: Vec<OsString>,
+    /// About words that have no effect.
+    pub notices: Vec<String>,
+    /// What set each flag last, unless that was the flag itself on the command line.
+    pub sources: BTreeMap<String, String>,
+}
+
+/// A word as the user wrote it. It has no value, which may be a secret.
+#[derive(Clone, Copy)]
+struct Origin<'a> {
+    word: &'a str,
+    file: Option<&'a str>,
+}
+
+impl std::fmt::Display for Origin<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.file {
+            Some(file) => write!(f, "{} in {file}", self.word.trim_start_matches('-')),
+            None => f.write_str(self.word),
+        }
+    }
+}
+
+/// `name=value` or `name`.
+fn split(flag: &str) -> (&str, Option<&str>) {
+    flag.split_once('=')
+        .map_or((flag, None), |(name, value)| (name, Some(value)))
+}
+
+fn is_false(value: Option<&str>) -> bool {
+    value.is_some_and(|value| matches!(boolean(value), Ok(false)))
+}
+
+impl<'c> Translation<'c> {
+    pub fn new(command: &'c Command, environment: &Environment) -> Self {
+        let mut translation = Self {
+            command,
+            line: Line::default(),
+            errors: Vec::new(),
+            foreign_token: None,
+        };
+        let is_set = |name: &str| {
+            environment
+                .get(OsStr::new(name))
+                .is_some_and(|value| !value.is_empty())
+        };
+        let variables = environment
+            .iter()
+            .filter_map(|(name, value)| name.to_str().zip(value.to_str()));
+        for (word, value) in variables.filter(|(name, _)| name.starts_with("K3S_") && is_set(name))
+        {
+            let is_overridden = word.starts_with("K3S_TOKEN") && is_set("XEBEC_TOKEN");
+            if let Some(name) = table::long_name(word).filter(|_| !is_overridden) {
+                translation.flag(Origin { word, file: None }, name, Some(value));
+            }
+        }
+        translation
+    }
+
+    /// Adds the arguments of a file, or of the command line.
+    pub fn add(&mut self, arguments: &[OsString], file: Option<&str>) {
+        let mut rest = arguments.iter().peekable();
+        while let Some(argument) = rest.next() {
+            let (word, mut value) = split(
+                argument
+                    .to_str()
+                    .filter(|text| text.starts_with('-'))
+                    .unwrap_or_default(),
+            );
+            let name = table::long_name(word).unwrap_or(word.trim_start_matches('-'));
+            let origin = Origin { word, file };
+            if table::effect(FLAGS, name, "").is_none() {
+                self.record_source(origin, name);
+                self.line.arguments.push(argument.clone());
+                continue;
+            }
+            // No command has positional arguments, so a word without dashes is a value.
+            let is_value = |next: &&OsString| {
+                next.to_str()
+                    .is_some_and(|next| !next.starts_with('-') || name.ends_with("-arg"))
+            };
+            value = value.or_else(|| rest.next_if(is_value)?.to_str());
+            self.flag(origin, name, value);
+        }
+    }
+
+    /// Fails with everything that must change.
+    pub fn finish(mut self) -> Result<Line> {
+        if let Some(origin) = self.foreign_token {
+            let is_join = |argument: &OsString| split(&argument.to_string_lossy()).0 == "--join";
+            match self.command.get_name() == "server" && !self.line.arguments.iter().any(is_join) {
+                true => self.line.notices.push(format!("{origin} has no effect: others join with a token that `xebec token create` prints")),
+                false => self.errors.push(format!(
+                    "{origin}: this is no token of Xebec; use the whole line that `xebec token create --role {}` prints on a master",
+                    self.command.get_name()
+                )),
+            }
+        }
+        let separator = if self.errors.len() > 1 {
+            "change these settings:\n  "
+        } else {
+            ""
+        };
+        ensure!(
+            self.errors.is_empty(),
+            "{separator}{}",
+            self.errors.join("\n  ")
+        );
+        Ok(self.line)
+    }
+
+    fn flag(&mut self, origin: Origin<'_>, name: &str, value: Option<&str>) {
+        if let ("disable", Some(items)) = (name, value) {
+            for item in items
+                .split(',')
+                .map(str::trim)
+                .filter(|item| !item.is_empty())
+            {
+                let word = &format!("{} {item}", origin.word);
+                self.apply(FLAGS, Origin { word, ..origin }, name, Some(item));
+            }
+        } else if find(self.command, name).is_some() {
+            self.set(origin, name, value);
+        } else if !is_false(value)
+            || matches!(table::effect(FLAGS, name, ""), Some(Effect::Renamed(_)))
+        {
+            self.apply(FLAGS, origin, name, value);
+        }
+    }
+
+    fn apply(&mut self, rows: &[Row], origin: Origin<'_>, name: &str, value: Option<&str>) {
+        match table::effect(rows, name, value.unwrap_or("true")) {
+            None => self.apply(ANY_COMPONENT, origin, name, value),
+            Some(Effect::Same) => self.set(origin, name, value),
+            Some(Effect::Renamed(flag)) => self.set(origin, flag, value),
+            Some(Effect::Sets(flag)) => self.set(origin, split(flag).0, split(flag).1),
+            Some(Effect::Component(rows)) => {
+                match split(value.unwrap_or_default().trim_start_matches('-')) {
+                    ("", _) => self.errors.push(format!("{origin}: expected NAME=VALUE")),
+                    (name, value) => {
+                        let word = &format!("{} {name}", origin.word);
+                        // `name+=value` adds to the values that k3s sets itself.
+                        self.apply(
+                            rows,
+                            Origin { word, ..origin },
+                            name.trim_end_matches('+'),
+                            value.or(Some("true")),
+                        );
+                    }
+                }
+            }
+            Some(Effect::TokenFile) => match config_files::read(value.unwrap_or_default().as_ref())
+            {
+                Ok(token) => self.set(origin, "token", Some(token.trim())),
+                Err(error) => self.errors.push(format!("{origin}: {error}")),
+            },
+            Some(Effect::Needless(why)) => self
+                .line
+                .notices
+                .push(format!("{origin} has no effect: {why}")),
+            Some(Effect::Refused(instead)) => self.errors.push(format!("{origin}: {instead}")),
+        }
+    }
+
+    /// Sets one of Xebec's flags.
+    fn set(&mut self, origin: Origin<'_>, name: &str, value: Option<&str>) {
+        let Some(flag) = find(self.command, name) else {
+            // As with k3s, all machines may share one file and one environment.
+            let is_shared = origin.file.is_some() || origin.word.starts_with("K3S_");
+            return match (find(&subcommand("server"), name), is_shared) {
+                (Some(_), true) => self.line.notices.push(format!(
+                    "{origin} has no effect: it is a setting of masters"
+                )),
+                (Some(_), false) => self
+                    .errors
+                    .push(format!("{origin}: this is a setting of masters; remove it")),
+                (None, _) => self.errors.push(format!("{origin}: {NO_SUCH_SETTING}")),
+            };
+        };
+        let bare = OsString::from(format!("--{name}"));
+        if name == "token" {
+            self.foreign_token = value.is_some_and(is_k3s_token).then(|| origin.to_string());
+            if self.foreign_token.is_some() {
+                return;
+            }
+        }
+        self.record_source(origin, name);
+        let is_switch = !flag.get_action().takes_values();
+        match value {
+            Some(_) if is_switch && is_false(value) => {
+                self.line.arguments.retain(|earlier| *earlier != bare)
+            }
+            Some(value) if !is_switch || boolean(value).is_err() => {
+                self.line.arguments.push(format!("--{name}={value}").into())
+            }
+            _ => self.line.arguments.push(bare),
+        }
+    }
+
+    fn record_source(&mut self, origin: Origin<'_>, name: &str) {
+        let source = match origin.word.trim_start_matches('-') == name {
+            true => origin.file.map(str::to_owned),
+            false => Some(origin.to_string()),
+        };
+        self.line
+            .sources
+            .extend(source.map(|source| (name.to_owned(), source)));
+    }
+}
+
+/// A shared secret, alone or behind the hash of a CA and a user's name.
+fn is_k3s_token(token: &str) -> bool {
+    match token.split_once("::") {
+        Some((_, credentials)) => credentials.contains(':'),
+        None => !token.is_empty() && !token.starts_with("K10"),
+    }
+}

@@ -1,0 +1,209 @@
+//! What each word of k3s means here. The tables of docs/k3s.md are generated from it.
+
+use Effect::{Component, Needless, Refused, Renamed, Same, Sets, TokenFile};
+
+#[derive(Clone, Copy)]
+pub enum Effect {
+    /// Xebec has a flag of this name.
+    Same,
+    /// Its value goes to this flag.
+    Renamed(&'static str),
+    /// It stands for this `flag=value`.
+    Sets(&'static str),
+    /// Its value is a flag of a component: one of these, or of [`ANY_COMPONENT`].
+    Component(&'static [Row]),
+    /// Its value is a file that holds `--token`.
+    TokenFile,
+    /// It is accepted, with this reason why it has no effect.
+    Needless(&'static str),
+    /// It ends the start, with what to do instead.
+    Refused(&'static str),
+}
+
+/// Words, and their effect. A word is `name`, `name=value` or `prefix*`; `-x` and `K3S_…` stand for the row's first word. The first
+/// row that matches counts.
+pub type Row = (&'static str, Effect);
+
+const WHOLE_MASTER: &str = "every master runs the whole control plane; remove it, or use `xebec witness` for a machine that only votes";
+const MASTERS_METRICS: &str = "the metrics are served at the API's --bind-address";
+const LOGGING: &str = "logs go to standard error, as detailed as --log-level says";
+const ENCRYPTED: &str = "Secrets are always encrypted, with AES-GCM";
+const NO_HELM: &str = "there is no Helm controller; use helm itself";
+
+/// Flags of `k3s server` and `k3s agent`.
+#[rustfmt::skip]
+pub const FLAGS: &[Row] = &[
+    ("config -c K3S_CONFIG_FILE", Same),
+    ("data-dir -d", Same),
+    ("token -t K3S_TOKEN", Same),
+    ("token-file K3S_TOKEN_FILE", TokenFile),
+    ("server -s K3S_URL", Renamed("join")),
+    ("write-kubeconfig -o K3S_KUBECONFIG_OUTPUT", Same),
+    ("write-kubeconfig-mode K3S_KUBECONFIG_MODE", Same),
+    ("write-kubeconfig-group K3S_KUBECONFIG_GROUP", Same),
+    ("cluster-init K3S_CLUSTER_INIT", Needless("more masters can join any first master")),
+    ("K3S_DATA_DIR K3S_CLUSTER_RESET", Needless("only the flag counts, so that a leftover variable cannot move or reset a cluster")),
+    ("agent-token K3S_AGENT_TOKEN", Needless("`xebec token create` prints a token that only agents can join with")),
+    ("agent-token-file K3S_AGENT_TOKEN_FILE", Needless("`xebec token create` prints a token that only agents can join with")),
+
+    ("disable=local-storage disable=servicelb disable=coredns disable-agent disable-kube-proxy disable-network-policy", Same),
+    ("disable=traefik", Needless("Traefik is installed only with --ingress-controller traefik")),
+    ("disable=metrics-server", Needless("the metrics API is built in, and a metrics-server that you install replaces it")),
+    ("disable=runtimes", Needless("only runtimes that a node has get a RuntimeClass, and yours are left alone")),
+    ("disable", Refused("choose from local-storage, servicelb and coredns; to leave out a manifest, remove its file or add FILE.skip")),
+    ("disable-cloud-controller kube-cloud-controller-manager-arg kube-cloud-controller-arg", Needless("there is no built-in cloud controller; for an external one set --cloud-provider external")),
+    ("disable-helm-controller helm-job-image helm-controller-arg", Needless(NO_HELM)),
+    ("disable-apiserver disable-controller-manager disable-scheduler disable-etcd", Refused(WHOLE_MASTER)),
+    ("kube-apiserver-arg", Component(API_SERVER)),
+    ("kube-controller-manager-arg kube-controller-arg", Component(CONTROLLER_MANAGER)),
+    ("kube-scheduler-arg", Component(SCHEDULER)),
+    ("kube-proxy-arg", Component(PROXY)),
+    ("etcd-arg", Component(ETCD)),
+
+    ("bind-address advertise-address tls-san cluster-cidr service-cidr service-node-port-range cluster-dns cluster-domain", Same),
+    ("https-listen-port", Renamed("https-port")),
+    ("advertise-port supervisor-port apiserver-port apiserver-bind-address", Refused("the API has one listener; use --https-port and --bind-address")),
+    ("tls-san-security", Needless("the API's certificate never gets names from clients; add them with --tls-san")),
+    ("flannel-backend=vxlan flannel-backend=none", Renamed("network-backend")),
+    ("flannel-backend=host-gw", Sets("network-backend=routes")),
+    ("flannel-backend=wireguard-native flannel-backend=wireguard", Sets("network-backend=wireguard")),
+    ("flannel-backend flannel-conf flannel-cni-conf", Refused("use --network-backend with auto, routes, vxlan or wireguard, or with none and your own CNI provider")),
+    ("flannel-iface", Renamed("network-interface")),
+    ("flannel-ipv6-masq", Needless("IPv6 traffic that leaves the cluster is always masqueraded")),
+    ("flannel-external-ip", Needless("nodes use each other's --node-external-ip where they need it")),
+    ("egress-selector-mode", Needless("a master uses the nodes' tunnels where it has no route")),
+    ("servicelb-namespace", Needless("LoadBalancer Services need no pods")),
+    ("lb-server-port K3S_LB_SERVER_PORT disable-apiserver-lb", Needless("agents fail over between masters without a local port")),
+    ("vpn-auth K3S_VPN_AUTH vpn-auth-file K3S_VPN_AUTH_FILE", Refused("start the VPN yourself and set --network-interface, or use --network-backend wireguard")),
+
+    ("datastore-* K3S_DATASTORE_ENDPOINT kine-tls", Refused("the datastore is embedded; remove it, and move data from etcd or SQLite with `xebec import`")),
+    ("cluster-reset-restore-path", Refused("run `xebec cluster restore FILE`, or `xebec import FILE` for a snapshot of k3s")),
+    ("etcd-s3-config-secret", Refused("give the Secret's values as --etcd-s3-… flags")),
+    ("cluster-reset etcd-disable-snapshots etcd-snapshot-schedule-cron etcd-snapshot-retention etcd-snapshot-dir etcd-s3*", Same),
+    ("etcd-snapshot-name etcd-snapshot-compress etcd-snapshot-reconcile-interval", Needless("snapshots have one format and fixed names; `xebec snapshot list` shows them")),
+    ("etcd-expose-metrics supervisor-metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
+    ("secrets-encryption secrets-encryption-provider", Needless(ENCRYPTED)),
+
+    ("node-name K3S_NODE_NAME", Same),
+    ("node-ip -i", Same),
+    ("resolv-conf K3S_RESOLV_CONF", Same),
+    ("selinux K3S_SELINUX", Same),
+    ("node-external-ip node-label node-taint kubelet-arg default-local-storage-path", Same),
+    ("container-runtime-endpoint default-runtime snapshotter private-registry image-credential-provider-*", Same),
+    ("with-node-id", Refused("give each machine a --node-name of its own")),
+    ("node-internal-dns node-external-dns", Refused("nodes are reached by address; use --node-ip and --node-external-ip")),
+    ("protect-kernel-defaults", Needless("the agent sets the sysctls to the values that the kubelet expects")),
+    ("prefer-bundled-bin", Needless("no programs are bundled; `xebec check` names those that are missing")),
+    ("pause-image", Needless("the pause image is built in; a drop-in file of containerd can name another")),
+    ("system-default-registry K3S_SYSTEM_DEFAULT_REGISTRY airgap-extra-registry", Needless("only --ingress-controller pulls an image; name a mirror in --private-registry")),
+    ("docker image-service-endpoint", Refused("remove it to use containerd, or name one CRI socket with --container-runtime-endpoint")),
+    ("embedded-registry", Refused("nodes do not share images; remove it, or name a mirror in --private-registry")),
+    ("disable-default-registry-endpoint", Refused("the registry itself is always tried after its mirrors; remove it, and block the registry in the firewall")),
+    ("nonroot-devices", Refused("set device_ownership_from_security_context in a drop-in file of containerd")),
+    ("rootless", Refused("a node needs root; without root, run a master with --disable-agent")),
+
+    ("debug K3S_DEBUG", Sets("log-level=debug")),
+    ("v vmodule alsologtostderr", Needless(LOGGING)),
+    ("log -l", Refused("logs go to standard error; redirect that, or read the service's journal")),
+    ("enable-pprof", Needless("there is no Go profiler")),
+];
+
+#[rustfmt::skip]
+const API_SERVER: &[Row] = &[
+    ("audit-log-format=json audit-log-mode=batch audit-webhook-mode=batch", Needless("audit events are always JSON, written in batches")),
+    ("audit-log-mode audit-webhook-mode", Refused("requests never wait for their audit events; remove it")),
+    ("service-account-lookup=true allow-privileged=true enable-bootstrap-token-auth=true enable-aggregator-routing=true", Needless("this is always on")),
+    ("anonymous-auth oidc-* authentication-* token-auth-file authorization-* service-account-* api-audiences", Same),
+    ("enable-admission-plugins disable-admission-plugins admission-control-config-file audit-*", Same),
+    ("max-requests-inflight max-mutating-requests-inflight enable-priority-and-fairness", Same),
+    ("default-not-ready-toleration-seconds default-unreachable-toleration-seconds service-node-port-range advertise-address", Same),
+    ("service-cluster-ip-range", Renamed("service-cidr")),
+    ("bind-address secure-port", Refused("the API has one listener; use --bind-address and --https-port")),
+    ("kubelet-preferred-address-types", Needless("a node is reached at its InternalIP, or through its tunnel")),
+    ("watch-cache* default-watch-cache-size", Needless("every kind is served from the watch cache")),
+    ("encryption-provider-config*", Refused("Secrets are always encrypted with the cluster's own keys; remove it, and give the file to `xebec import`")),
+    ("request-timeout", Refused("requests time out after 60 s; remove it")),
+    ("event-ttl", Refused("Events are kept for an hour; remove it")),
+    ("runtime-config", Refused("the default APIs of Kubernetes 1.36 are served, and no others; remove it")),
+];
+
+#[rustfmt::skip]
+const CONTROLLER_MANAGER: &[Row] = &[
+    ("controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
+    ("node-cidr-mask-size", Renamed("node-cidr-mask-size-ipv4")),
+    ("secure-port", Renamed("controller-manager-port")),
+    ("bind-address", Needless(MASTERS_METRICS)),
+    ("use-service-account-credentials=true allocate-node-cidrs=true", Needless("this is always on")),
+    ("allocate-node-cidrs", Refused("use --controllers '*,-node-ipam-controller'")),
+    ("node-monitor-period concurrent-*", Needless("the controllers' periods and workers are fixed")),
+    ("pod-eviction-timeout", Refused("use --default-unreachable-toleration-seconds and --default-not-ready-toleration-seconds")),
+];
+
+#[rustfmt::skip]
+const SCHEDULER: &[Row] = &[
+    ("config", Renamed("scheduler-config")),
+    ("secure-port", Renamed("scheduler-port")),
+    ("bind-address", Needless(MASTERS_METRICS)),
+];
+
+#[rustfmt::skip]
+const PROXY: &[Row] = &[
+    ("proxy-mode=nftables proxy-mode=iptables", Same),
+    ("proxy-mode ipvs-*", Refused("there is no IPVS mode; remove it to use nftables")),
+    ("metrics-bind-address=0.0.0.0", Sets("proxy-metrics-address=0.0.0.0:10249")),
+    ("metrics-bind-address=127.0.0.1", Sets("proxy-metrics-address=127.0.0.1:10249")),
+    ("metrics-bind-address", Renamed("proxy-metrics-address")),
+    ("healthz-bind-address", Refused("use --proxy-healthz-port")),
+    ("conntrack-*", Refused("set the sysctls net.netfilter.nf_conntrack_* on the host")),
+];
+
+#[rustfmt::skip]
+const ETCD: &[Row] = &[
+    ("auto-compaction-* snapshot-count", Needless("the datastore compacts by itself")),
+    ("listen-metrics-urls metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
+    ("quota-backend-bytes heartbeat-interval election-timeout", Refused("a master's datastore has fixed limits and timers; remove it")),
+];
+
+/// What a component's own rows do not match.
+#[rustfmt::skip]
+pub const ANY_COMPONENT: &[Row] = &[
+    ("v vmodule", Needless(LOGGING)),
+    ("profiling", Needless("there is no Go profiler")),
+    ("leader-elect*", Needless("scheduler and controllers run on the datastore's leader")),
+    ("kube-api-qps kube-api-burst", Needless("clients in the process have no rate limit of their own")),
+    ("tls-cipher-suites tls-min-version=VersionTLS12", Needless("only TLS 1.2 and 1.3 with ECDHE and AES-GCM or ChaCha20-Poly1305 are offered")),
+    ("feature-gates", Refused("the gates are fixed at the defaults of Kubernetes 1.36; remove it")),
+    ("*", Refused(NO_SUCH_SETTING)),
+];
+
+pub const NO_SUCH_SETTING: &str = "Xebec has no such setting; remove it";
+
+/// Commands of k3s, and what to run instead.
+pub const COMMANDS: [(&str, &str); 3] = [
+    (
+        "kubectl",
+        "kubectl --kubeconfig /var/lib/xebec/server/admin.kubeconfig",
+    ),
+    ("etcd-snapshot", "xebec snapshot"),
+    ("check-config", "xebec check"),
+];
+
+/// The effect of a flag with this value.
+pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
+    let matches = |word: &str| match (word.split_once('='), word.strip_suffix('*')) {
+        (Some(pair), _) => pair == (name, value),
+        (_, Some(prefix)) => name.starts_with(prefix),
+        _ => word == name,
+    };
+    rows.iter()
+        .find(|(words, _)| words.split(' ').any(matches))
+        .map(|(_, effect)| *effect)
+}
+
+/// The word that a short flag or a variable stands for.
+pub fn long_name(alias: &str) -> Option<&'static str> {
+    let (words, _) = FLAGS
+        .iter()
+        .find(|(words, _)| words.split(' ').any(|word| word == alias))?;
+    words.split(' ').next()
+}

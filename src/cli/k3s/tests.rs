@@ -1,0 +1,115 @@
+//! Lines of k3s and what they become; and that the table agrees with Xebec's own flags.
+
+use super::*;
+
+/// `VARIABLE=VALUE… ROLE ARGUMENT…`, as a shell takes it.
+fn translate(line: &str) -> Result<Line> {
+    let mut words = line.split(' ').peekable();
+    let variables =
+        std::iter::from_fn(|| words.next_if(|word| word.contains('='))?.split_once('='));
+    let environment = variables
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect();
+    let command = subcommand(words.next().unwrap());
+    let mut translation = Translation::new(&command, &environment);
+    translation.add(&words.map(OsString::from).collect::<Vec<_>>(), None);
+    translation.finish()
+}
+
+#[test]
+fn lines_are_translated() {
+    #[rustfmt::skip]
+    let cases = [
+        ("server --https-port 1 --controllers -ttl --nothing x -h", "--https-port 1 --controllers -ttl --nothing x -h", 0),
+        ("server -d /d -s URL --https-listen-port 0 -v 2", "--data-dir=/d --join=URL --https-port=0", 1),
+        ("K3S_URL=a K3S_KUBECONFIG_MODE=644 K3S_VERSION=1 agent -s b", "--server=a --server=b", 1),
+        ("K3S_TOKEN=secret K3S_DATA_DIR=/d K3S_URL= server --cluster-init", "", 3),
+        ("K3S_TOKEN=secret XEBEC_TOKEN=K10a::b agent", "", 0),
+        ("K3S_TOKEN=secret agent -t K10a::b", "--token=K10a::b", 0),
+        ("server --disable traefik,servicelb --disable=coredns", "--disable=servicelb --disable=coredns", 1),
+        ("server --disable-agent --disable-kube-proxy=true --disable-agent=false --docker=false", "--disable-kube-proxy", 0),
+        ("server --flannel-backend host-gw --selinux --debug", "--network-backend=routes --selinux --log-level=debug", 0),
+        ("server --kube-apiserver-arg --oidc-required-claim=a=b --kube-apiserver-arg=profiling=false", "--oidc-required-claim=a=b", 1),
+        ("server --kube-scheduler-arg config=f --kube-controller-arg bind-address=0.0.0.0", "--scheduler-config=f", 1),
+        ("agent --kubelet-arg --v=2 --node-name --self-fence", "--kubelet-arg=--v=2 --node-name --self-fence", 0),
+    ];
+    for (given, expect, notices) in cases {
+        let line = translate(given).unwrap();
+        assert_eq!(
+            (line.arguments.join(OsStr::new(" ")), line.notices.len()),
+            (expect.into(), notices),
+            "{given}"
+        );
+    }
+}
+
+#[test]
+fn what_cannot_work_is_named_without_its_value() {
+    for (given, expect) in [
+        (
+            "K3S_DATASTORE_ENDPOINT=mysql://s3cret server",
+            "K3S_DATASTORE_ENDPOINT: the datastore is embedded",
+        ),
+        (
+            "server --join URL --token K10a::server:s3cret",
+            "--token: this is no token of Xebec",
+        ),
+        (
+            "server --kube-apiserver-arg data-dir=s3cret",
+            "--kube-apiserver-arg data-dir: Xebec has no such",
+        ),
+        (
+            "server --kube-apiserver-arg oidc-secret=s3cret",
+            "--kube-apiserver-arg oidc-secret: Xebec has no such",
+        ),
+        ("server --etcd-arg", "--etcd-arg: expected NAME=VALUE"),
+        (
+            "agent --cluster-cidr s3cret",
+            "--cluster-cidr: this is a setting of masters",
+        ),
+    ] {
+        let error = translate(given).err().unwrap().to_string();
+        assert!(
+            error.starts_with(expect) && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn the_table_names_only_flags_that_exist_and_denies_none_that_do() {
+    let server = subcommand("server");
+    let exists = |word: &'static str| {
+        let mut flags = server.get_arguments().filter_map(clap::Arg::get_long);
+        flags.any(|flag| table::effect(&[(word, Effect::Same)], flag, "").is_some())
+    };
+    let mut rows: Vec<_> = FLAGS.iter().chain(ANY_COMPONENT).collect();
+    while let Some((words, effect)) = rows.pop() {
+        let named: Vec<&str> = match effect {
+            Effect::Same => words
+                .split(' ')
+                .filter(|word| !word.starts_with(['-', 'K']))
+                .collect(),
+            Effect::Renamed(flag) | Effect::Sets(flag) => vec![flag],
+            Effect::Needless(text) | Effect::Refused(text) => text
+                .split([' ', ','])
+                .filter_map(|word| word.strip_prefix("--"))
+                .filter(|word| word.is_ascii())
+                .collect(),
+            Effect::Component(more) => {
+                rows.extend(*more);
+                continue;
+            }
+            Effect::TokenFile => continue,
+        };
+        named
+            .into_iter()
+            .for_each(|flag| assert!(exists(split(flag).0), "{words}: there is no --{flag}"));
+    }
+    for (words, _) in FLAGS
+        .iter()
+        .filter(|(words, effect)| *words != "disable" && !matches!(effect, Effect::Same))
+    {
+        assert!(!exists(words), "{words} is a flag of Xebec");
+    }
+}

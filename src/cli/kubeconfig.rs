@@ -1,0 +1,56 @@
+//! The copy of the admin kubeconfig outside the data directory, which only its owner can enter.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use nix::unistd::Group;
+use pki::KubeconfigFile;
+
+/// Where the copy goes if only its mode or group is given.
+pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
+
+#[derive(Args, Debug, Clone)]
+pub struct KubeconfigArgs {
+    /// Also write the admin kubeconfig here [default with a mode or group: /etc/xebec/admin.kubeconfig].
+    #[arg(long, value_name = "FILE")]
+    write_kubeconfig: Option<PathBuf>,
+    /// Mode of that file, in octal. Whoever can read it controls the cluster [default: 600].
+    // Text, so that YAML does not read it as a number.
+    #[arg(long, value_name = "MODE", value_parser = |text: &str| mode(text).map(|_| text.to_owned()))]
+    write_kubeconfig_mode: Option<String>,
+    /// Group of that file, by name or number.
+    #[arg(long, value_name = "GROUP", value_parser = group)]
+    write_kubeconfig_group: Option<u32>,
+}
+
+impl KubeconfigArgs {
+    pub fn file(&self) -> Option<KubeconfigFile> {
+        let mode = self
+            .write_kubeconfig_mode
+            .as_deref()
+            .and_then(|text| mode(text).ok());
+        let group = self.write_kubeconfig_group;
+        let path = self
+            .write_kubeconfig
+            .clone()
+            .or(mode.or(group).map(|_| SHARED.into()))?;
+        Some(KubeconfigFile { path, mode, group })
+    }
+}
+
+fn mode(text: &str) -> Result<u32> {
+    let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).ok();
+    mode.filter(|mode| *mode <= 0o777)
+        .context("expected an octal mode such as 644")
+}
+
+fn group(text: &str) -> Result<u32> {
+    match text.parse() {
+        Ok(id) => Ok(id),
+        Err(_) => Ok(Group::from_name(text)?
+            .context("this machine has no such group")?
+            .gid
+            .as_raw()),
+    }
+}
