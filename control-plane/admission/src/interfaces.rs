@@ -45,9 +45,9 @@ pub trait Admission: Send + Sync + 'static {
     /// Whether it has anything to say about such a write; asked before the other two.
     fn handles(&self, attributes: &Attributes) -> bool;
 
-    /// Whether it may read `metadata.managedFields` of such a write; asked before the objects are there. Unless some plugin
-    /// does, the field is null for all.
-    fn reads_managed_fields(&self, _attributes: &Attributes) -> bool {
+    /// Whether it may read any field of such a write; asked before the objects are there. Unless some plugin does,
+    /// `metadata.managedFields` are null, and so are parts of `spec` in deletions and changes of status (ADR 0090).
+    fn reads_whole_object(&self, _attributes: &Attributes) -> bool {
         false
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod reviews;
 mod settings;
 pub(crate) mod subresources;
 pub(crate) mod token_requests;
+mod unparsed;
 pub(crate) mod verbs;
 pub(crate) mod virtual_resources;
 pub(crate) mod work_estimator;

@@ -75,7 +75,7 @@ impl Admission for MutatingPolicies {
         Self::NAME
     }
 
-    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+    fn reads_whole_object(&self, write: &Attributes) -> bool {
         self.0.may_match(write)
     }
 
@@ -102,7 +102,7 @@ impl Admission for ValidatingPolicies {
         "ValidatingAdmissionPolicy"
     }
 
-    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+    fn reads_whole_object(&self, write: &Attributes) -> bool {
         self.0.may_match(write)
     }
 

@@ -78,7 +78,7 @@ impl Admission for MutatingWebhooks {
         Self::NAME
     }
 
-    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+    fn reads_whole_object(&self, write: &Attributes) -> bool {
         self.0.may_match(write)
     }
 
@@ -107,7 +107,7 @@ impl Admission for ValidatingWebhooks {
         "ValidatingAdmissionWebhook"
     }
 
-    fn reads_managed_fields(&self, write: &Attributes) -> bool {
+    fn reads_whole_object(&self, write: &Attributes) -> bool {
         self.0.may_match(write)
     }
 

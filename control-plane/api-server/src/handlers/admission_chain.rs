@@ -87,10 +87,10 @@ pub(crate) fn show(
 }
 
 impl Core {
-    /// Whether a webhook or a policy may read `metadata.managedFields` of a write.
-    pub fn reads_managed_fields(&self, attributes: &Attributes) -> bool {
+    /// Whether a webhook or a policy may read the objects of a write.
+    pub fn reads_whole_object(&self, attributes: &Attributes) -> bool {
         let mut plugins = self.plugins.iter();
-        plugins.any(|plugin| plugin.reads_managed_fields(attributes))
+        plugins.any(|plugin| plugin.reads_whole_object(attributes))
     }
 
     /// Lets plugins change the object; a second time, where one asks for it.

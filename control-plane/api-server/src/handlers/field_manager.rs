@@ -3,99 +3,22 @@
 //! Ownership is tracked from an object's first write on. Objects that were stored without owners, by older versions, are tracked
 //! from their first server-side apply on.
 //!
-//! Where nobody reads the field, it stays [`Unparsed`] and the object has `null` in its place (ADR 0090).
-//!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
-
-use std::borrow::Cow;
 
 use api_machinery::{
     ApplyError, FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, StatusCause,
-    Timestamp, format_time, managed_fields_after_create, managed_fields_after_update, parse_stored,
-    reset_fields, same, scan,
+    Timestamp, format_time, reset_fields,
 };
-use bytes::Bytes;
 use http::header::USER_AGENT;
 use serde_json::Value;
 
 use crate::endpoints::Context;
 use crate::registry::Resource;
-use crate::registry::types::{ManagerOptions, typed};
+use crate::registry::types::ManagerOptions;
 
 use crate::registry::manager_versions::{Conversions, ManagerVersions};
 
-const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
-
-/// An object's `managedFields` as JSON text. The default is that of an object that holds them itself, or has none.
-#[derive(Default)]
-pub(crate) struct Unparsed<'a>(Option<Cow<'a, [u8]>>);
-
-impl<'a> Unparsed<'a> {
-    /// Parses the rest of a stored object of a built-in kind, if it has `managedFields`.
-    pub fn split(resource: &Resource, stored: &'a [u8]) -> Option<(Value, Self)> {
-        resource.types.id()?;
-        let (list, rest) =
-            scan::take_managed_fields(stored).filter(|(list, _)| list.starts_with(b"["))?;
-        Some((parse_stored(&rest)?, Self(Some(list.into()))))
-    }
-
-    /// As [`created`]; `None` where that must decide.
-    pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
-        let id = resource.types.id()?;
-        if object.field(&MANAGED_FIELDS).is_some() || object.map(&["metadata"]).is_none() {
-            return None;
-        }
-        let list = as_author(cx, resource, None, |author| {
-            managed_fields_after_create(&typed(author, id), object)
-        })?;
-        object.set(&MANAGED_FIELDS, Value::Null);
-        Some(Self(Some(list.into())))
-    }
-
-    /// As [`track`], and says whether the list is unchanged. `None` where that must decide.
-    pub fn track(
-        &mut self,
-        cx: &Context,
-        resource: &Resource,
-        current: &Value,
-        object: &mut Value,
-    ) -> Option<bool> {
-        let (id, list) = (resource.types.id()?, self.0.as_deref()?);
-        let is_stored = |sent: &Value| {
-            serde_json::to_vec(sent).is_ok_and(|sent| sent == list)
-                || parse_stored(list).is_some_and(|list| same(&list, sent))
-        };
-        if cx.info.subresource.is_empty() && !object.field(&MANAGED_FIELDS).is_none_or(is_stored) {
-            return None;
-        }
-        object.remove_field(&MANAGED_FIELDS);
-        object.set(&MANAGED_FIELDS, Value::Null);
-        let after = as_author(cx, resource, None, |author| {
-            managed_fields_after_update(&typed(author, id), list, current, object)
-        })?;
-        let is_unchanged = after == list;
-        if let Cow::Owned(after) = after {
-            self.0 = Some(after.into());
-        }
-        Some(is_unchanged)
-    }
-
-    /// The bytes that the store holds for the whole object.
-    ///
-    /// # Errors
-    /// Those of a webhook that converts.
-    pub async fn encode(&self, resource: &Resource, object: &mut Value) -> Result<Bytes, Status> {
-        let Some(list) = &self.0 else {
-            return resource.encode(object).await;
-        };
-        object.set(&MANAGED_FIELDS, Value::Null);
-        let rest = resource.encode(object).await?;
-        let whole = scan::replace_managed_fields(&rest, list);
-        let (_, whole) =
-            whole.ok_or_else(|| Status::internal_error("the object has no metadata"))?;
-        Ok(whole.into())
-    }
-}
+pub(super) const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
 
 /// Who writes: `fieldManager`, or the client's name before the first slash.
 fn manager(cx: &Context) -> &str {
@@ -135,7 +58,7 @@ pub(crate) fn track(
 }
 
 /// Does something as who writes through this request.
-fn as_author<T>(
+pub(super) fn as_author<T>(
     cx: &Context,
     resource: &Resource,
     conversions: Option<&Conversions>,

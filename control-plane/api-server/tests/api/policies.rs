@@ -272,6 +272,7 @@ async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
     const STRATEGIC: &str = "application/strategic-merge-patch+json";
     let mut new = pod("p");
     new["spec"]["automountServiceAccountToken"] = false.into();
+    new["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
     let labels = |labels| json!({"metadata": {"labels": labels}});
     let status = |ready| json!({"status": {"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": ready}]}});
     let other = json!([{"manager": "a", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {}}}]);
@@ -353,6 +354,7 @@ async fn writes_are_the_same_whether_or_not_a_policy_reads_their_managed_fields(
         "validations": [
             {"expression": "object == null || object.kind != 'Pod' || size(object.metadata.managedFields) > 0"},
             {"expression": "oldObject == null || size(oldObject.metadata.managedFields) > 0"},
+            {"expression": "oldObject == null || size(oldObject.spec.volumes) > 0"},
         ],
     });
     enforce(&cluster, "validating", "owners", spec, json!({})).await;

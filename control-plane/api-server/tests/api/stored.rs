@@ -101,3 +101,27 @@ async fn a_key_that_the_json_library_reserves_is_data() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_change_of_status_keeps_the_template() {
+    let server = start().await;
+    let labels = json!({"app": "a"});
+    let template = json!({"metadata": {"labels": labels}, "spec": pod("p")["spec"]});
+    let new = json!({"metadata": {"name": "a"}, "spec": {"selector": {"matchLabels": labels}, "template": template}});
+    for plural in ["deployments", "replicasets"] {
+        let path = format!("/apis/apps/v1/namespaces/default/{plural}");
+        let created = server.post(&path, &new).await.expect("create");
+        let path = format!("{path}/a/status");
+        let mut changed = created.clone();
+        changed["status"]["replicas"] = 1.into();
+        changed["spec"]["template"]["spec"]["hostname"] = "other".into();
+        let put = server.put(&path, &changed).await.expect("put");
+        let patch = json!({"status": {"replicas": 2}});
+        let patched = server.merge(&path, &patch).await.expect("patch");
+        assert_eq!(server.merge(&path, &patch).await.expect("again"), patched);
+        for (object, replicas) in [(put, 1), (patched, 2)] {
+            assert_eq!(object["status"]["replicas"], replicas);
+            assert_eq!(object["spec"].to_string(), created["spec"].to_string());
+        }
+    }
+}

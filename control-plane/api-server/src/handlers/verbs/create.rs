@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, decoding, render};
-use crate::handlers::field_manager::Unparsed;
+use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::{Resource, prepare};
@@ -59,10 +59,10 @@ pub(super) async fn create_object(
 ) -> Result<Bytes, Status> {
     let attributes =
         admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
-    if !core.reads_managed_fields(&attributes)
-        && let Some(owners) = Unparsed::created(cx, resource, &mut object)
+    if !core.reads_whole_object(&attributes)
+        && let Some(unparsed) = Unparsed::created(cx, resource, &mut object)
     {
-        return admit(core, cx, resource, attributes, object, owners).await;
+        return admit(core, cx, resource, attributes, object, unparsed).await;
     }
     let object = field_manager::created(cx, resource, object);
     admit(core, cx, resource, attributes, object, Unparsed::default()).await
@@ -87,7 +87,7 @@ async fn admit(
     resource: &Resource,
     mut attributes: Attributes,
     mut object: Value,
-    owners: Unparsed<'_>,
+    unparsed: Unparsed<'_>,
 ) -> Result<Bytes, Status> {
     prepare::ensure_namespace(resource, &cx.info.namespace, &mut object)?;
     attributes.name = object.name().to_owned();
@@ -104,7 +104,7 @@ async fn admit(
         conversion.to_stored(&mut object);
         resource.strategy().default(&mut object);
     }
-    insert(core, cx, resource, attributes, object, base, owners).await
+    insert(core, cx, resource, attributes, object, base, unparsed).await
 }
 
 /// New objects have no version. Upstream's store says so last: whatever else is wrong is reported first.
@@ -130,7 +130,7 @@ async fn insert(
     mut attributes: Attributes,
     mut object: Value,
     base: Option<String>,
-    owners: Unparsed<'_>,
+    unparsed: Unparsed<'_>,
 ) -> Result<Bytes, Status> {
     let dry_run = attributes.dry_run;
     for sentence in resource.strategy().prepare_warnings(&object) {
@@ -159,7 +159,7 @@ async fn insert(
         core.add_extra_ops(&mut extra_ops, &settled)?;
         let name = object.name().to_owned();
         let key = resource.key(&cx.info.namespace, &name);
-        let value = owners.encode(resource, object).await?;
+        let value = unparsed.encode(resource, object).await?;
         if dry_run {
             return tried(core, resource, &key, &name, value).await;
         }

@@ -15,7 +15,7 @@ use super::update::served;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::{Context, Response, decoding, render};
-use crate::handlers::field_manager::Unparsed;
+use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain};
 use crate::registry::Resource;
@@ -160,11 +160,12 @@ async fn attempt(
 ) -> Result<(Outcome, bool, String), Status> {
     let mut attributes =
         admission_chain::attributes(cx, resource, Operation::Delete, None, None, options.dry_run);
-    let split = match core.reads_managed_fields(&attributes) {
+    let split = match core.reads_whole_object(&attributes) {
         true => None,
-        false => Unparsed::split(resource, &current.json),
+        false => Unparsed::split(cx, resource, &current.json),
     };
-    let (object, owners) = split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));
+    let (object, unparsed) =
+        split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));
     let object = Arc::new(object);
     preconditions(resource, &object, options)?;
     check(&object)?;
@@ -184,7 +185,7 @@ async fn attempt(
         resource,
         current,
         &object,
-        &owners,
+        &unparsed,
         step,
         options.dry_run,
     )

@@ -10,7 +10,7 @@ use validation::GarbageCollectionPolicy;
 
 use super::update::write_dry;
 use crate::endpoints::Context;
-use crate::handlers::field_manager::Unparsed;
+use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, allocation, write};
 use crate::registry::Resource;
@@ -247,7 +247,7 @@ pub(super) async fn carry_out(
     resource: &Resource,
     current: &Arc<CachedObject>,
     object: &Value,
-    owners: &Unparsed<'_>,
+    unparsed: &Unparsed<'_>,
     step: Step,
     dry_run: bool,
 ) -> Result<Outcome, Status> {
@@ -256,7 +256,7 @@ pub(super) async fn carry_out(
         Step::Nothing => Ok(Outcome::Unchanged),
         Step::Mark(mut marked) => {
             marked.remove_field(&["metadata", "resourceVersion"]);
-            let value = owners.encode(resource, &mut marked).await?;
+            let value = unparsed.encode(resource, &mut marked).await?;
             if dry_run {
                 let json = write_dry(&value, current.revision)?;
                 return Ok(Outcome::Done(resource.shown(json).await?));

@@ -107,7 +107,7 @@ pub(crate) async fn patch_object(
         }
         Ok(path.narrowed(object, current))
     };
-    let change = match patch.may_touch_managed_fields() {
+    let change = match patch.may_touch_unparsed(path) {
         true => Change::Edit(&change),
         false => Change::Update(&change),
     };
@@ -145,13 +145,14 @@ impl Patch {
         }
     }
 
-    fn may_touch_managed_fields(&self) -> bool {
+    fn may_touch_unparsed(&self, path: UpdatePath) -> bool {
         let (Self::Merge(patch) | Self::Strategic(patch)) = self else {
             return true;
         };
         // Directives end with the name of their field.
         let mut members = patch.map(&["metadata"]).into_iter().flatten();
         members.any(|(name, _)| name.ends_with("managedFields"))
+            || matches!(path, UpdatePath::Status) && patch.field(&["spec"]).is_some()
     }
 
     /// The error for a patch that leads to an object that is none: it shows the patch, or what it leads to.

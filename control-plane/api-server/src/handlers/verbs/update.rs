@@ -15,7 +15,7 @@ use validation::SubresourceUpdate;
 use super::delete_steps;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, decoding, render};
-use crate::handlers::field_manager::Unparsed;
+use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::manager_versions::Conversions;
@@ -71,11 +71,11 @@ type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Se
 /// conversions have arrived.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
-    /// Its result does not depend on the current `managedFields`.
+    /// Its result does not depend on the parts that stay [`Unparsed`].
     Update(Make<'a>),
     /// It may read them, or edit a part of them.
     Edit(Make<'a>),
-    /// It brings them up to date itself.
+    /// It brings `managedFields` up to date itself.
     Apply(Merge<'a>),
 }
 
@@ -191,13 +191,13 @@ struct Draft<'a> {
     old: Arc<Value>,
     served_old: Arc<Value>,
     object: Value,
-    owners: Unparsed<'a>,
-    /// Whether `owners` are those of the old object.
+    unparsed: Unparsed<'a>,
+    /// Whether the unparsed `managedFields` are those of the old object.
     same_owners: bool,
 }
 
 impl<'a> Draft<'a> {
-    /// With `managedFields` as text. `None` also after an error, whose message may show the whole object.
+    /// With unread parts as text. `None` also after an error, whose message may show the whole object.
     fn unparsed(
         cx: &Context,
         resource: &Resource,
@@ -205,17 +205,17 @@ impl<'a> Draft<'a> {
         make: Make<'_>,
         current: &'a CachedObject,
     ) -> Option<Self> {
-        let (old, mut owners) = Unparsed::split(resource, &current.json)?;
+        let (old, mut unparsed) = Unparsed::split(cx, resource, &current.json)?;
         let old = Arc::new(old);
         let served_old = served(resource, &old);
         let mut object = make(&served_old).ok()?;
         let same_owners =
-            !path.has_owner() || owners.track(cx, resource, &served_old, &mut object)?;
+            !path.has_owner() || unparsed.track(cx, resource, &served_old, &mut object)?;
         Some(Self {
             old,
             served_old,
             object,
-            owners,
+            unparsed,
             same_owners,
         })
     }
@@ -243,7 +243,7 @@ impl<'a> Draft<'a> {
             old,
             served_old,
             object,
-            owners: Unparsed::default(),
+            unparsed: Unparsed::default(),
             same_owners: true,
         })
     }
@@ -261,8 +261,8 @@ async fn attempt_update(
 ) -> Result<Outcome, Status> {
     let attributes =
         admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
-    let unparsed = match change {
-        Change::Update(make) if !core.reads_managed_fields(&attributes) => {
+    let draft = match change {
+        Change::Update(make) if !core.reads_whole_object(&attributes) => {
             Draft::unparsed(cx, resource, path, make, current)
         }
         _ => None,
@@ -271,9 +271,9 @@ async fn attempt_update(
         old,
         served_old,
         mut object,
-        owners,
+        unparsed,
         same_owners,
-    } = match unparsed {
+    } = match draft {
         Some(draft) => draft,
         None => Draft::parsed(cx, resource, path, change, current).await?,
     };
@@ -295,12 +295,12 @@ async fn attempt_update(
         return Ok(Outcome::Unchanged);
     }
     object.remove_field(&["metadata", "resourceVersion"]);
-    let value = owners.encode(resource, &mut object).await?;
+    let value = unparsed.encode(resource, &mut object).await?;
     if looks_same && Box::pin(write::is_stored(core, resource, current, &value)).await? {
         return Ok(Outcome::Unchanged);
     }
     // While they are in the processor's cache, and their memory can serve the next request.
-    drop((object, old, served_old, owners));
+    drop((object, old, served_old, unparsed));
     if dry_run {
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));

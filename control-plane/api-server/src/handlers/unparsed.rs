@@ -1,0 +1,154 @@
+//! The parts of an object that a write does not read stay JSON text, and the parsed object has `null` in their place (ADR 0090).
+
+use std::borrow::Cow;
+
+use api_machinery::{
+    ObjectExt, ObjectMutExt, Status, managed_fields_after_create, managed_fields_after_update,
+    parse_stored, same, scan,
+};
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::endpoints::Context;
+use crate::handlers::field_manager::{MANAGED_FIELDS, as_author};
+use crate::registry::Resource;
+use crate::registry::types::typed;
+
+/// Members of `spec` that a request cannot change, and that neither validation nor a built-in admission plugin reads for it.
+fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
+    let action = match cx.info.subresource.as_str() {
+        "" => cx.info.verb,
+        subresource => subresource,
+    };
+    match (&*resource.kind.plural, action) {
+        ("pods", "binding" | "delete" | "deletecollection") => {
+            &["containers", "initContainers", "tolerations", "volumes"]
+        }
+        ("pods", "status") => &["tolerations", "volumes"],
+        ("deployments" | "replicasets", "status") => &["template"],
+        _ => &[],
+    }
+}
+
+/// The default is that of an object that is parsed as a whole.
+#[derive(Default)]
+pub(crate) struct Unparsed<'a> {
+    managed_fields: Option<Cow<'a, [u8]>>,
+    spec: Vec<(&'static str, Vec<u8>)>,
+}
+
+impl<'a> Unparsed<'a> {
+    /// Parses the rest of a stored object of a built-in kind, if it has `managedFields`.
+    pub fn split(cx: &Context, resource: &Resource, stored: &'a [u8]) -> Option<(Value, Self)> {
+        resource.types.id()?;
+        let (list, mut rest) =
+            scan::take_managed_fields(stored).filter(|(list, _)| list.starts_with(b"["))?;
+        let (names, mut spec) = (unread(cx, resource), Vec::new());
+        if !names.is_empty() {
+            rest = replace_in_spec(&rest, |name, value| {
+                let name = names.iter().find(|known| known.as_bytes() == name)?;
+                spec.push((*name, value.to_vec()));
+                Some(b"null".as_slice())
+            });
+        }
+        let managed_fields = Some(list.into());
+        Some((
+            parse_stored(&rest)?,
+            Self {
+                managed_fields,
+                spec,
+            },
+        ))
+    }
+
+    /// As [`created`](super::field_manager::created); `None` where that must decide.
+    pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
+        let id = resource.types.id()?;
+        if object.field(&MANAGED_FIELDS).is_some() || object.map(&["metadata"]).is_none() {
+            return None;
+        }
+        let list = as_author(cx, resource, None, |author| {
+            managed_fields_after_create(&typed(author, id), object)
+        })?;
+        object.set(&MANAGED_FIELDS, Value::Null);
+        Some(Self {
+            managed_fields: Some(list.into()),
+            spec: Vec::new(),
+        })
+    }
+
+    /// As [`track`](super::field_manager::track), and says whether the list is unchanged. `None` where that must decide.
+    pub fn track(
+        &mut self,
+        cx: &Context,
+        resource: &Resource,
+        current: &Value,
+        object: &mut Value,
+    ) -> Option<bool> {
+        let (id, list) = (resource.types.id()?, self.managed_fields.as_deref()?);
+        let is_stored = |sent: &Value| {
+            serde_json::to_vec(sent).is_ok_and(|sent| sent == list)
+                || parse_stored(list).is_some_and(|list| same(&list, sent))
+        };
+        if cx.info.subresource.is_empty() && !object.field(&MANAGED_FIELDS).is_none_or(is_stored) {
+            return None;
+        }
+        object.remove_field(&MANAGED_FIELDS);
+        self.set_nulls(object);
+        let after = as_author(cx, resource, None, |author| {
+            managed_fields_after_update(&typed(author, id), list, current, object)
+        })?;
+        let is_unchanged = after == list;
+        if let Cow::Owned(after) = after {
+            self.managed_fields = Some(after.into());
+        }
+        Some(is_unchanged)
+    }
+
+    fn set_nulls(&self, object: &mut Value) {
+        object.set(&MANAGED_FIELDS, Value::Null);
+        for (name, _) in &self.spec {
+            object.set(&["spec", name], Value::Null);
+        }
+    }
+
+    /// The bytes that the store holds for the whole object.
+    ///
+    /// # Errors
+    /// Those of a webhook that converts.
+    pub async fn encode(&self, resource: &Resource, object: &mut Value) -> Result<Bytes, Status> {
+        let Some(list) = &self.managed_fields else {
+            return resource.encode(object).await;
+        };
+        self.set_nulls(object);
+        let mut rest = resource.encode(object).await?;
+        if !self.spec.is_empty() {
+            let stored = |name: &[u8], _: &[u8]| {
+                let found = self.spec.iter().find(|(known, _)| known.as_bytes() == name);
+                found.map(|(_, value)| value.as_slice())
+            };
+            rest = replace_in_spec(&rest, stored).into();
+        }
+        let whole = scan::replace_managed_fields(&rest, list);
+        let (_, whole) =
+            whole.ok_or_else(|| Status::internal_error("the object has no metadata"))?;
+        Ok(whole.into())
+    }
+}
+
+/// An object in which members of `spec` have the values that `replace` returns for their name and value.
+fn replace_in_spec<'r>(
+    json: &[u8],
+    mut replace: impl FnMut(&[u8], &[u8]) -> Option<&'r [u8]>,
+) -> Vec<u8> {
+    let (mut pieces, mut at) = (Vec::with_capacity(9), 0);
+    for (name, value) in scan::members(scan::from(json, &["spec"]).unwrap_or_default()) {
+        if let Some(other) = replace(name, value) {
+            let start = value.as_ptr().addr() - json.as_ptr().addr();
+            pieces.extend([&json[at..start], other]);
+            at = start + value.len();
+        }
+    }
+    pieces.push(&json[at..]);
+    pieces.concat()
+}
