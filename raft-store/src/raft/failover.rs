@@ -14,7 +14,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::candidacy::Candidacy;
 use super::membership::is_witness;
@@ -93,7 +93,7 @@ impl Failover {
     pub async fn run(&self) {
         loop {
             self.closed.notified().await;
-            let _ = timeout(self.limit, self.replace_leader()).await;
+            self.replace_leader(Instant::now() + self.limit).await;
         }
     }
 
@@ -123,9 +123,9 @@ impl Failover {
     }
 
     /// None where this member does not stand for election.
-    async fn replace_leader(&self) -> Option<()> {
+    async fn replace_leader(&self, deadline: Instant) -> Option<()> {
         let (leader, contact) = (self.leader()?, self.contact());
-        if !self.has_ended(leader, contact).await {
+        if timeout_at(deadline, self.has_ended(leader, contact)).await != Ok(true) {
             return None;
         }
         *self.lost.lock() = Some(contact);
@@ -137,6 +137,7 @@ impl Failover {
             match self.ask_voters(self.lost_leader()?).await? {
                 Tally::Won => break,
                 Tally::Lost => return None,
+                Tally::Pending if Instant::now() >= deadline => return None,
                 Tally::Pending => sleep(self.heartbeat / ATTEMPTS_PER_HEARTBEAT).await,
             }
         }
