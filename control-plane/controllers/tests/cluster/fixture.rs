@@ -94,7 +94,7 @@ impl Cluster {
             SecurityConfig {
                 cluster_domain: "cluster.local".into(),
                 server_url: url.into(),
-                anonymous: true,
+                options: Default::default(),
                 default_tolerations: Default::default(),
             },
         )
