@@ -121,3 +121,50 @@ impl Jwk {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::rand::SystemRandom;
+    use aws_lc_rs::signature::{EcdsaKeyPair, KeyPair};
+    use serde_json::json;
+
+    use super::*;
+
+    fn encode(bytes: &[u8]) -> String {
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    #[test]
+    fn no_changed_or_cut_token_verifies() {
+        let pair = EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
+        let point = pair.public_key().as_ref();
+        let key = json!({"kty": "EC", "x": encode(&point[1..33]), "y": encode(&point[33..])});
+        let key = Jwk::parse(&key).unwrap();
+        let verifies = |token: &str| Jws::parse(token).is_some_and(|token| key.has_signed(&token));
+        let sign = |header: &str| {
+            let signed = format!(
+                "{}.{}",
+                encode(header.as_bytes()),
+                encode(br#"{"sub":"jane"}"#)
+            );
+            let signature = pair.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
+            format!("{signed}.{}", encode(signature.as_ref()))
+        };
+        for header in [
+            r#"{"alg":"ES384"}"#,
+            r#"{"alg":"none"}"#,
+            r#"{"alg":"ES256","kid":"other"}"#,
+            r#"{"alg":"ES256","crit":["b64"]}"#,
+        ] {
+            assert!(!verifies(&sign(header)), "{header}");
+        }
+        let token = sign(r#"{"alg":"ES256"}"#);
+        for at in 0..token.len() {
+            assert!(!verifies(&token[..at]));
+            for other in ["", "A", "_", ".", "=", "ä", &token[at..=at]] {
+                let changed = format!("{}{other}{}", &token[..at], &token[at + 1..]);
+                assert_eq!(verifies(&changed), changed == token, "{changed}");
+            }
+        }
+    }
+}
