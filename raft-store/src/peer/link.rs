@@ -16,9 +16,9 @@ use super::connection::Connection;
 use super::frame::Kind;
 use super::handshake::{Hello, KnownMembers, LocalMember, Rejection};
 use super::net::PeerNetwork;
-use crate::Error;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::raft::Membership;
+use crate::{Error, limits};
 
 /// Why a call was not answered.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -76,6 +76,8 @@ pub struct Peers {
     metrics: Metrics,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     roster: Mutex<KnownMembers>,
+    /// Why each caller was last rejected.
+    rejected: Mutex<BTreeMap<u64, Rejection>>,
     /// This member is one and has no vote.
     learns: AtomicBool,
     /// Another member said that this one can never take part again.
@@ -99,6 +101,7 @@ impl Peers {
             metrics,
             links: Mutex::default(),
             roster: Mutex::default(),
+            rejected: Mutex::default(),
             learns: AtomicBool::new(false),
             excluded: watch::Sender::new(None),
         }
@@ -135,6 +138,15 @@ impl Peers {
 
     pub fn is_removed(&self, id: u64) -> bool {
         self.roster.lock().removed.contains(&id)
+    }
+
+    /// Whether this is news: a member that a reset has left out calls several times a second, for good.
+    pub fn note_rejection(&self, caller: u64, rejection: &Rejection) -> bool {
+        let mut rejected = self.rejected.lock();
+        if rejected.len() >= limits::PEER_CONNECTIONS {
+            rejected.clear();
+        }
+        rejected.insert(caller, rejection.clone()).as_ref() != Some(rejection)
     }
 
     /// The way to a member.

@@ -85,7 +85,9 @@ async fn converse(
     stream.write_all(&bytes).await?;
     stream.flush().await?;
     if let Err(rejection) = verdict {
-        tracing::warn!(from = format_args!("{:x}", hello.from), %rejection, "rejected a peer connection");
+        if peers.note_rejection(hello.from, &rejection) {
+            tracing::warn!(from = format_args!("{:x}", hello.from), %rejection, "rejected a peer connection");
+        }
         return stream.shutdown().await;
     }
     let served = serve_calls(stream, &hello, service, peers.metrics_of(&hello)).await;
