@@ -66,13 +66,13 @@ if [ ! -x "$folder/etcd" ] || [ ! -x "$folder/etcdctl" ]; then
     rm -rf --one-file-system "$unpacked"
 fi
 
-# Debian 12's Prometheus, likewise only unpacked: conda-forge's has no promtool.
+# Debian 12's promtool, likewise only unpacked: conda-forge's Prometheus has none.
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/prometheus"
 if [ ! -x "$folder/promtool" ]; then
-    echo "==> Unpacking Prometheus and promtool"
+    echo "==> Unpacking promtool"
     unpacked=$(mktemp -d)
     mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=prometheus bookworm "$unpacked"
-    install -D -m 755 -t "$folder" "$unpacked"/usr/bin/{prometheus,promtool}
+    install -D -m 755 -t "$folder" "$unpacked"/usr/bin/promtool
     rm -rf --one-file-system "$unpacked"
 fi
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tests::{Cluster, contains, eventually, repository, run};
 
 use cluster::Monitored;
-use prometheus::{Prometheus, documents, items, program, text};
+use prometheus::{Prometheus, documents, installed, items, promtool, text};
 
 /// Alerts that a busy machine may rightly raise.
 pub const OF_LOAD: &str = "XebecStoreSlowDisk|XebecStoreWritesFailing|XebecFrequentLeaderChanges";
@@ -42,13 +42,16 @@ fn until<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
 
 #[test]
 fn prometheus_sees_every_component_and_the_loss_of_masters() -> Result<()> {
+    let Some(program) = installed() else {
+        return Ok(());
+    };
     let mut cluster = Monitored::start()?;
     let files = [
         shipped("service-monitors.yaml"),
         shipped("rules.yaml"),
         data("service-monitors.yaml"),
     ];
-    let prometheus = Prometheus::start(&documents(&files)?, "endpoints", &cluster.access)?;
+    let prometheus = Prometheus::start(&program, &documents(&files)?, &cluster.access)?;
     ports_need_permissions(&cluster)?;
     prometheus.finds(lines("queries.txt")?.iter().map(String::as_str))?;
     let dashboard = std::fs::read_to_string(shipped("dashboard.json"))?;
@@ -108,7 +111,7 @@ fn promtool_accepts_every_page(cluster: &Monitored) -> Result<()> {
                 ensure!(code == 200, "{code}: {page}");
                 Ok(page)
             })?;
-            let said = run(program("promtool")?.args(["check", "metrics"]), &page)?.stderr;
+            let said = run(promtool()?.args(["check", "metrics"]), &page)?.stderr;
             let is_inherited = |line: &str| {
                 !line.contains("help")
                     && inherited
@@ -153,9 +156,10 @@ fn each_alert_fires_only_when_it_should_and_is_documented() -> Result<()> {
     std::fs::write(directory.path().join("rules.yml"), rules.to_string())?;
     std::fs::write(
         &file,
-        json!({"rule_files": ["rules.yml"], "tests": tests}).to_string(),
+        json!({"rule_files": ["rules.yml"], "evaluation_interval": "5m", "tests": tests})
+            .to_string(),
     )?;
-    run(program("promtool")?.args(["test", "rules"]).arg(file), "")?
+    run(promtool()?.args(["test", "rules"]).arg(file), "")?
         .ok()
         .map(drop)
 }

@@ -4,12 +4,15 @@
 use anyhow::Result;
 
 use crate::monitoring::cluster::Monitored;
-use crate::monitoring::prometheus::{Prometheus, documents, items};
+use crate::monitoring::prometheus::{Prometheus, documents, installed, items};
 use crate::monitoring::{OF_LOAD, lines, shipped};
 
 #[test]
 fn its_alerts_are_right() -> Result<()> {
     let Some(folder) = skip::outside_data("kube-prometheus") else {
+        return Ok(());
+    };
+    let Some(program) = installed() else {
         return Ok(());
     };
     let mut files = vec![
@@ -24,7 +27,7 @@ fn its_alerts_are_right() -> Result<()> {
         );
     }
     let (objects, mut cluster) = (documents(&files)?, Monitored::start()?);
-    let prometheus = Prometheus::start(&objects, "endpointslice", &cluster.access)?;
+    let prometheus = Prometheus::start(&program, &objects, &cluster.access)?;
     let groups = objects
         .iter()
         .flat_map(|object| items(&object["spec"]["groups"]));

@@ -6,14 +6,22 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{Process, cache, free_port, run};
+use tests::{Process, cache, free_port, from_conda, run};
 
-/// `prometheus` or `promtool`.
-pub fn program(name: &str) -> Result<Command> {
-    let path = cache().map(|cache| cache.join("prometheus").join(name));
+/// conda-forge's: Debian's cannot discover targets in Kubernetes. Without it the test counts as skipped.
+pub fn installed() -> Option<PathBuf> {
+    let found = from_conda().map(|folder| folder.join("bin/prometheus"));
+    if found.is_none() {
+        skip::because("Prometheus is not installed");
+    }
+    found
+}
+
+pub fn promtool() -> Result<Command> {
+    let path = cache().map(|cache| cache.join("prometheus/promtool"));
     let path = path.filter(|path| path.is_file());
     Ok(Command::new(
-        path.context("no Prometheus: run scripts/setup-tests.sh")?,
+        path.context("no promtool: run scripts/setup-tests.sh")?,
     ))
 }
 
@@ -50,13 +58,12 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// `role` is `endpoints` or `endpointslice`.
-    pub fn start(objects: &[Value], role: &str, access: &Access) -> Result<Self> {
+    pub fn start(program: &Path, objects: &[Value], access: &Access) -> Result<Self> {
         let (directory, port) = (tempfile::tempdir()?, free_port()?);
         let (mut jobs, mut groups) = (Vec::new(), Vec::new());
         for spec in objects.iter().map(|object| &object["spec"]) {
             for endpoint in items(&spec["endpoints"]) {
-                jobs.push(job(jobs.len(), spec, endpoint, role, access)?);
+                jobs.push(job(jobs.len(), spec, endpoint, access)?);
             }
             groups.extend(
                 items(&spec["groups"])
@@ -65,13 +72,13 @@ impl Prometheus {
         }
         let global = json!({"scrape_interval": "3s", "evaluation_interval": "3s"});
         let config = json!({"global": global, "rule_files": ["rules.yml"], "scrape_configs": jobs});
-        let folder: &Path = directory.path();
+        let folder = directory.path();
         std::fs::write(
             folder.join("rules.yml"),
             json!({"groups": groups}).to_string(),
         )?;
         std::fs::write(folder.join("prometheus.yml"), config.to_string())?;
-        let mut command = program("prometheus")?;
+        let mut command = Command::new(program);
         command.arg(format!("--config.file={}/prometheus.yml", folder.display()));
         command.arg(format!("--storage.tsdb.path={}/data", folder.display()));
         command.arg(format!("--web.listen-address=127.0.0.1:{port}"));
@@ -128,13 +135,7 @@ impl Prometheus {
     }
 }
 
-fn job(
-    number: usize,
-    monitor: &Value,
-    endpoint: &Value,
-    role: &str,
-    access: &Access,
-) -> Result<Value> {
+fn job(number: usize, monitor: &Value, endpoint: &Value, access: &Access) -> Result<Value> {
     let label = |name: &str| {
         format!(
             "__meta_kubernetes_service_label_{}",
@@ -150,7 +151,7 @@ fn job(
         .map(|(name, value)| keep(label(name), value))
         .collect();
     steps.push(keep(
-        format!("__meta_kubernetes_{}_port_name", role.trim_end_matches('s')),
+        "__meta_kubernetes_endpoint_port_name".to_owned(),
         &endpoint["port"],
     ));
     steps
@@ -165,7 +166,7 @@ fn job(
     steps.extend(own("relabelings")?);
     Ok(json!({
         "job_name": number.to_string(),
-        "kubernetes_sd_configs": [{"role": role, "kubeconfig_file": access.kubeconfig}],
+        "kubernetes_sd_configs": [{"role": "endpoints", "kubeconfig_file": access.kubeconfig}],
         "scheme": endpoint["scheme"].as_str().unwrap_or("http"),
         "metrics_path": endpoint["path"].as_str().unwrap_or("/metrics"),
         "params": endpoint["params"],
