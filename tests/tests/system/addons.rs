@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Cluster, Kubectl, Machine, Network, contains, eventually, ready_nodes, token, xebec};
+use tests::{
+    Cluster, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, token, xebec,
+};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -132,6 +134,24 @@ fn files_are_applied_healed_and_pruned() -> Result<()> {
     cluster.spawn()?;
     has_problem(&kubectl, "moved.yaml: no master has it")?;
     ensure!(uid()? == first);
+    Ok(())
+}
+
+/// Healing applies again and again. A default inside an atomic struct, here `fieldRef`, must not count as a change.
+#[test]
+fn applying_again_changes_nothing() -> Result<()> {
+    let cluster = Cluster::control_plane_and(&["--controllers=serviceaccount-controller"])?;
+    let kubectl = cluster.kubectl()?;
+    let apply = || {
+        kubectl.run_with(
+            "apply --server-side -f - -o jsonpath={..resourceVersion}",
+            WEB,
+        )
+    };
+    let first = apply()?;
+    // The times in managedFields are whole seconds.
+    std::thread::park_timeout(Duration::from_secs(1));
+    ensure!(!first.is_empty() && apply()? == first);
     Ok(())
 }
 

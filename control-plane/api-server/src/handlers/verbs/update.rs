@@ -290,6 +290,9 @@ async fn attempt_update(
     }
     let mut extra_ops = allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?;
     core.add_extra_ops(&mut extra_ops, &settled)?;
+    if matches!(change, Change::Apply(_)) {
+        keep_timestamps(&mut object, &old);
+    }
     let looks_same = same_owners && same(&object, &old);
     if looks_same && resource.is_cached_as_stored(current) {
         return Ok(Outcome::Unchanged);
@@ -307,6 +310,34 @@ async fn attempt_update(
     }
     let (key, revision) = (&current.key, current.revision);
     write::put(core, cx, resource, key, revision, value, extra_ops).await
+}
+
+/// An apply whose only change the defaults have undone, as in an atomic struct, is no write.
+///
+/// Upstream: `IgnoreManagedFieldsTimestampsTransformer`.
+fn keep_timestamps(object: &mut Value, old: &Value) {
+    const MANAGED: &[&str] = &["metadata", "managedFields"];
+    const FIELDS: [&str; 5] = [
+        "manager",
+        "operation",
+        "apiVersion",
+        "subresource",
+        "fieldsV1",
+    ];
+    let (now, before) = (object.list(MANAGED), old.list(MANAGED));
+    let is_known = |entry: &Value| {
+        before
+            .iter()
+            .any(|known| FIELDS.iter().all(|&field| known[field] == entry[field]))
+    };
+    if now == before || now.len() != before.len() || !now.iter().all(is_known) {
+        return;
+    }
+    let stamped = object["metadata"]["managedFields"].take();
+    object.set(MANAGED, before.to_vec());
+    if !same(object, old) {
+        object.set(MANAGED, stamped);
+    }
 }
 
 /// The object as it will be stored, from the one that was asked for: changed and allowed by admission, prepared and checked.
