@@ -125,7 +125,10 @@ if [ "$(cat "$folder/.installed" 2>/dev/null)" != "$image" ] && command -v micro
     echo "==> Packing $image"
     unpacked=$(mktemp -d)
     micromamba create --yes --quiet --prefix "$unpacked/conda" --channel conda-forge "traefik=${image##*:v}" >/dev/null
-    tar --create --file "$unpacked/layer.tar" --mode=755 --directory "$unpacked/conda" bin
+    install -D --strip "$unpacked/conda/bin/traefik" "$unpacked/root/bin/traefik"
+    loader=$(ldd /bin/sh | grep -o '/[^ ]*/ld-linux[^ ]*')
+    install -D "$loader" "$unpacked/root$loader"
+    tar --create --file "$unpacked/layer.tar" --mode=755 --directory "$unpacked/root" .
     printf '{"architecture":"%s","os":"linux","config":{"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
         "$(dpkg --print-architecture)" "$(sha256sum "$unpacked/layer.tar" | cut -d ' ' -f 1)" >"$unpacked/config.json"
     printf '[{"Config":"config.json","RepoTags":["%s"],"Layers":["layer.tar"]}]' "$image" >"$unpacked/manifest.json"

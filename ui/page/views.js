@@ -27,9 +27,9 @@ export function rowsOf(kind) {
 export function overview() {
   const [masters, nodes, workloads, pods] = ["Master", "Node", "Workload", "Pod"].map(rowsOf);
   const alone = pods.filter((pod) => needsAttention(pod) && !find(pod.owner));
-  const problems = [...masters, ...all("Certificate"), ...nodes, ...workloads, ...alone].filter(needsAttention);
+  const problems = [...masters, ...all("Settings"), ...all("Certificate"), ...nodes, ...workloads, ...alone].filter(needsAttention);
   const measured = nodes.filter((node) => node.cpuUsed != null);
-  const counts = Object.entries({ master: masters.filter((row) => row.status !== "witness"), node: nodes, workload: workloads, pod: pods });
+  const counts = Object.entries({ master: masters.filter((row) => !row.status.startsWith("witness")), node: nodes, workload: workloads, pod: pods });
   const missing = notices("Pod", ...WORKLOADS);
   return [
     heading("Overview", counts.filter(([, rows]) => rows.length).map(([word, rows]) => plural(rows.length, word)).join(" · ")),
@@ -111,7 +111,7 @@ function controlPlane(masters) {
   const member = (master) => h(
     `li.${master.level}`,
     h("div", link(master.key), " ", h("small", master.revision && `revision ${number(master.revision)}`)),
-    h(master.status === "leader" ? "span.badge.used" : "span.badge.idle", master.status),
+    h(master.status.endsWith("leader") ? "span.badge.used" : "span.badge.idle", master.status),
   );
   return [
     h("ul.items", masters.map(member)),

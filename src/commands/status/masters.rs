@@ -126,14 +126,18 @@ pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
             &snapshot,
         ]);
     }
+    for difference in differences(masters) {
+        problems.add("masters", difference);
+    }
+    table
+}
+
+pub(super) fn differences(masters: &[Master]) -> Vec<String> {
     let digests = masters.iter().filter_map(|master| {
         let (own, _) = master.report.as_ref().ok()?;
         Some((master.member.name.as_str(), own.settings.as_ref()?))
     });
-    for difference in super::settings::differences(&digests.collect::<Vec<_>>()) {
-        problems.add("masters", difference);
-    }
-    table
+    super::settings::differences(&digests.collect::<Vec<_>>())
 }
 
 impl Master {

@@ -31,6 +31,14 @@ pub async fn all(cluster: &ClusterArgs, client: &Client, namespace: Option<&str>
             .status(Level::Error, "Unreachable")
             .why(error.root_cause().to_string()),
     }];
+    let differences = masters
+        .as_deref()
+        .map(masters::differences)
+        .unwrap_or_default();
+    if !differences.is_empty() {
+        let settings = Row::new("Settings", "masters").status(Level::Warning, "Differ");
+        rows.push(settings.why(differences.join("\n")));
+    }
     let masters = masters.map(|masters| masters.iter().flat_map(of_master).collect());
     for (kind, found) in [("Master", masters), ("Certificate", certificates)] {
         rows.extend(found.unwrap_or_else(|error| vec![notice(kind, &error)]));

@@ -76,12 +76,16 @@ fn diagnose(pod: &Value) -> (Level, String) {
                 .unwrap_or_else(|| message.to_owned()),
         );
     }
-    if let Some(why) = failure.or(condition(pod, "PodScheduled", "False").map(str::to_owned)) {
+    // That preemption has not helped goes without saying.
+    let unscheduled =
+        condition(pod, "PodScheduled", "False").and_then(|why| why.split(" preemption: ").next());
+    if let Some(why) = failure.or(unscheduled.map(str::to_owned)) {
         return (Level::Error, why);
     }
     let waiting = match pod.text(&["spec", "nodeName"]) {
         "" => Some("waiting for the scheduler"),
-        _ => condition(pod, "Initialized", "False").or(condition(pod, "Ready", "False")),
+        _ => condition(pod, "Initialized", "False")
+            .or(condition(pod, "Ready", "False").filter(|_| phase == "Running")),
     };
     (
         Level::Warning,
