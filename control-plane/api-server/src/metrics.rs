@@ -28,6 +28,7 @@ pub(crate) struct Metrics {
 
 impl Default for Metrics {
     fn default() -> Self {
+        requests::register();
         let mut registry = Registry::default();
         let audit = AuditCounters::default();
         registry.register(

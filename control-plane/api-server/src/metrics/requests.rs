@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/metrics`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use api_machinery::Status;
@@ -77,6 +78,19 @@ static DEPRECATED: GaugeVec<5> = ApiServer.gauge(
     ],
 );
 
+/// Beyond so many series with the code 403, it names no resource: anybody can cause them, and must not use up the metric's limit.
+const MAX_FORBIDDEN_SERIES: usize = 2000;
+static FORBIDDEN_SERIES: AtomicUsize = AtomicUsize::new(0);
+
+/// Shows failed reads and writes at zero. The usual rules add errors to slow requests, and a sum with no series is empty.
+pub(super) fn register() {
+    for verb in ["GET", "POST"] {
+        let labels = ["", "", "", "", "", verb, ""];
+        REQUESTS.with(and(labels, &["", "500"]));
+        TERMINATIONS.with(and(labels, &["429"]));
+    }
+}
+
 /// The labels that all share, and more.
 const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a str; N] {
     let mut all = [""; N];
@@ -145,8 +159,12 @@ impl RequestTimer {
     }
 
     fn labels(&self, code: u16) -> [&str; 7] {
-        let is_unverified = code == 401 || code >= 300 && matches!(self.target, Target::Unknown(_));
-        let [group, version, resource, part] = if is_unverified { [""; 4] } else { self.names() };
+        let is_named = match (code, &self.target) {
+            (401, _) | (300.., Target::Unknown(_)) => false,
+            (403, _) => FORBIDDEN_SERIES.load(Relaxed) < MAX_FORBIDDEN_SERIES,
+            _ => true,
+        };
+        let [group, version, resource, part] = if is_named { self.names() } else { [""; 4] };
         let component = if self.scope.is_empty() {
             ""
         } else {
@@ -165,9 +183,11 @@ impl RequestTimer {
             .map_or_else(|s| s.code, |r| r.status.as_u16());
         let status = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let labels = self.labels(code);
-        REQUESTS
-            .with(and(labels, &[self.dry_run, status.as_str()]))
-            .inc();
+        let requests = REQUESTS.with(and(labels, &[self.dry_run, status.as_str()]));
+        if code == 403 && requests.get() == 0 {
+            FORBIDDEN_SERIES.fetch_add(1, Relaxed);
+        }
+        requests.inc();
         if let Some(client) = self.client {
             client.record(self.verb, status, took);
         }

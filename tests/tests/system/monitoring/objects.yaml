@@ -54,6 +54,21 @@ spec:
       restartPolicy: Never
       containers: [{name: once, image: "xebec-example:1", command: ["true"]}]
 ---
+# What a change of the leader leaves uncounted happens again.
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: again}
+spec:
+  schedule: "@every 45s"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        metadata: {labels: {app: web}}
+        spec:
+          restartPolicy: Never
+          containers: [{name: again, image: "xebec-example:1", command: [sleep, "2"]}]
+---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata: {name: missing}

@@ -70,7 +70,7 @@ impl Prometheus {
                     .map(|group| json!({"name": group["name"], "rules": group["rules"]})),
             );
         }
-        let global = json!({"scrape_interval": "3s", "evaluation_interval": "3s"});
+        let global = json!({"scrape_interval": "5s", "evaluation_interval": "5s"});
         let config = json!({"global": global, "rule_files": ["rules.yml"], "scrape_configs": jobs});
         let folder = directory.path();
         std::fs::write(
