@@ -218,9 +218,11 @@ pub(crate) fn served(resource: &Resource, stored: &[u8]) -> Result<Value, Status
 }
 
 fn metadata_only(mut object: Value, version: &str) -> Value {
-    json!({
+    let mut partial = json!({
         "kind": "PartialObjectMetadata",
         "apiVersion": format!("meta.k8s.io/{version}"),
-        "metadata": object["metadata"].take(),
-    })
+    });
+    // `json!` would copy it.
+    partial["metadata"] = object["metadata"].take();
+    partial
 }

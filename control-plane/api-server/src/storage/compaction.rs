@@ -1,4 +1,5 @@
-//! Forgets the store's history that is older than five minutes, as kube-apiserver does, and the parsed forms of objects.
+//! Forgets the store's history that is older than five minutes, as kube-apiserver does, and sooner what the caches hold for
+//! a while: parsed forms, and their own history.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/compact.go`.
 
@@ -13,16 +14,22 @@ use crate::storage::cache::Caches;
 const INTERVAL: Duration = Duration::from_secs(300);
 /// How many times in each interval parsed forms are dropped.
 const CLEARINGS: u32 = 10;
+/// For so many of these the caches keep a change: longer than from one bookmark to the next, and than upstream's 75 s.
+const HISTORY_CLEARINGS: usize = 3;
 
 /// Runs until `stop`. Several API servers may do so at once: compacting twice is harmless.
 pub(crate) async fn run(caches: Arc<Caches>, stop: CancellationToken) {
     let mut last = caches.revision();
+    let mut recent = [0; HISTORY_CLEARINGS];
     loop {
         for _ in 0..CLEARINGS {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(INTERVAL / CLEARINGS) => caches.parsed.clear(),
             }
+            let old = std::mem::replace(&mut recent[0], caches.revision());
+            recent.rotate_left(1);
+            caches.all().iter().for_each(|cache| cache.compact(old));
         }
         if last > 0
             && let Err(error) = caches.compact(last).await

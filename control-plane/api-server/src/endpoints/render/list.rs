@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{IncludeObject, ListMeta, Status, Timestamp};
+use api_machinery::{IncludeObject, ListMeta, Status, Timestamp, scan};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -34,6 +34,12 @@ struct Form {
 
 impl Form {
     fn item(&self, stored: &[u8]) -> Result<Value, Status> {
+        if let (Shape::Metadata(version), None) = (self.shape, &self.conversion)
+            && let Some(metadata) = scan::find(stored, &["metadata"])
+        {
+            let object = Value::from_iter([("metadata", codec::decode(metadata)?)]);
+            return Ok(metadata_only(object, version));
+        }
         let stored = codec::decode(stored)?;
         let Shape::Table(_) = self.shape else {
             let served = self.served(stored);

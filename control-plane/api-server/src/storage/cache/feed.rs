@@ -174,7 +174,6 @@ impl Caches {
             Err(_) => return done,
         };
         self.oldest.fetch_max(oldest, Ordering::AcqRel);
-        self.all().iter().for_each(|cache| cache.compact(revision));
         done
     }
 

@@ -266,7 +266,7 @@ impl KindCache {
     }
 
     /// Forgets changes up to `revision`.
-    pub(super) fn compact(&self, revision: Revision) {
+    pub fn compact(&self, revision: Revision) {
         self.state.write().history.compact(revision);
     }
 
