@@ -27,9 +27,10 @@ const RESYNC: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(1);
 /// Events that are taken together.
 const BATCH: usize = 65_536;
-/// After a recount of more than this, the next waits three times as long as it took, up to [`RETRY`]: a large namespace is not
+/// After a recount of more than this, the next waits three times as long as it took, up to a limit: a large namespace is not
 /// counted again for each pod that goes.
 const QUICK_RECOUNT: Duration = Duration::from_millis(10);
+const RECOUNT_PAUSE_LIMIT: Duration = Duration::from_secs(5);
 
 /// By group and plural: the namespaces in which something may have been freed.
 type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
@@ -77,12 +78,12 @@ pub async fn run_quota_controller(
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {
-            if !correct(&client, &*reader, &quota).await {
+            if !correct(&client, &reader, &quota).await {
                 missed.insert(quota.namespace().to_owned());
             }
         }
         if started.elapsed() > QUICK_RECOUNT {
-            tokio::time::sleep(RETRY.min(3 * started.elapsed())).await;
+            tokio::time::sleep(RECOUNT_PAUSE_LIMIT.min(3 * started.elapsed())).await;
         }
     }
 }
@@ -175,7 +176,7 @@ fn has_any(json: &[u8], texts: &[&str]) -> bool {
 }
 
 /// Writes what the quota's status should be; false if it must be counted again.
-async fn correct(client: &Client, reader: &dyn ObjectReader, quota: &Value) -> bool {
+async fn correct(client: &Client, reader: &Arc<dyn ObjectReader>, quota: &Arc<Value>) -> bool {
     // What is counted must be at least as new as the quota: what was made with it must be among it.
     if reader
         .get_latest("", "resourcequotas", "", "")
@@ -184,10 +185,14 @@ async fn correct(client: &Client, reader: &dyn ObjectReader, quota: &Value) -> b
     {
         return false;
     }
-    let Some(status) = quota_status(reader, quota) else {
-        return true;
+    // It parses every object of the namespace, for which the other controllers shall not wait.
+    let (reader, counted) = (reader.clone(), quota.clone());
+    let status = match tokio::task::spawn_blocking(move || quota_status(&*reader, &counted)).await {
+        Ok(Some(status)) => status,
+        Ok(None) => return true,
+        Err(_) => return false,
     };
-    let mut quota = quota.clone();
+    let mut quota = Value::clone(quota);
     quota["status"] = status;
     let path = format!(
         "/api/v1/namespaces/{}/resourcequotas/{}/status",
