@@ -3,8 +3,8 @@
 mod bucket;
 mod file;
 mod folder;
-mod metrics;
 mod format;
+mod metrics;
 mod upload;
 
 use std::path::Path;

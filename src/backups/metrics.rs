@@ -1,12 +1,18 @@
 //! The metrics of scheduled snapshots. A master without a schedule has none.
 
 use component_metrics::Kind::Gauge;
-use component_metrics::{Collector, Component};
+use component_metrics::{Collector, Component, CounterVec};
 use control_plane::Schedule;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
 use super::Report;
+
+pub static UPLOADS: CounterVec<1> = Component::Store.counter(
+    "xebec_snapshot_uploads_total",
+    "Attempts to bring the bucket up to date",
+    ["result"],
+);
 
 /// Shows the report as long as the result lives.
 #[rustfmt::skip]

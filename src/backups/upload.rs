@@ -7,6 +7,7 @@ use health::Check;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
+use super::metrics::UPLOADS;
 use super::{Bucket, Folder, Report};
 
 pub const FIX: &str = "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
@@ -19,9 +20,14 @@ pub async fn run(
     mut report: watch::Receiver<Report>,
     check: Check,
 ) {
+    let [successes, failures] = ["success", "failure"].map(|result| UPLOADS.with([result]));
     loop {
         let latest = report.borrow().last_good;
         let synced = sync(&bucket, &folder, latest).await;
+        match synced {
+            Ok(()) => successes.inc(),
+            Err(_) => failures.inc(),
+        }
         check.record(&synced.as_ref().map_err(|error| format!("{error:#}")));
         let newer = async {
             report

@@ -48,7 +48,7 @@ fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
 fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
     if !weed.exists() {
-        skip::because(skip::missing_tool("SeaweedFS"));
+        skip::because("SeaweedFS is not installed");
         return Ok(());
     }
     let (storage, port) = (tempfile::tempdir()?, free_port()?);
