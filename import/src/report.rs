@@ -10,7 +10,7 @@ use crate::{Credentials, Survey};
 /// Names that are shown for one component.
 const EXAMPLES: usize = 5;
 /// How the flags of kube-apiserver begin that decide who gets in, and what is admitted and logged.
-const POLICY_FLAGS: [&str; 9] = [
+const POLICY_FLAGS: [&str; 8] = [
     "oidc-",
     "authentication-config",
     "authentication-token-webhook",
@@ -19,7 +19,6 @@ const POLICY_FLAGS: [&str; 9] = [
     "token-auth-file",
     "admission-control",
     "audit-policy",
-    "api-audiences",
 ];
 
 /// The findings as text.
@@ -44,7 +43,14 @@ impl Report<'_> {
                 && !name.starts_with("kubernetes.default")
         });
         let names = (!names.is_empty()).then(|| format!("--tls-san={}", joined(&names)));
-        flags.chain(names).collect()
+        let mut flags: Vec<String> = flags.chain(names).collect();
+        // Without them, pods' tokens would be rejected.
+        for flag in ["service-account-issuer", "api-audiences"] {
+            if let Some(values) = self.survey.sources.flags.get(flag) {
+                flags.extend(values.split(',').map(|value| format!("--{flag}={value}")));
+            }
+        }
+        flags
     }
 
     fn components(&self, is_replaced: bool) -> Vec<String> {
@@ -67,13 +73,8 @@ impl Report<'_> {
 
     fn warnings(&self) -> Vec<String> {
         let mut lines = self.components(false);
-        let issuer = format!(
-            "https://kubernetes.default.svc.{}",
-            self.settings.cluster_domain
-        );
         for (flag, value) in &self.survey.sources.flags {
             let differs = match flag.as_str() {
-                "service-account-issuer" => *value != issuer,
                 "enable-admission-plugins" => value != "NodeRestriction",
                 _ => POLICY_FLAGS.iter().any(|start| flag.starts_with(start)),
             };
@@ -89,7 +90,7 @@ impl Report<'_> {
         }
         if let dropped @ 1.. = self.credentials.dropped_keys {
             lines.push(format!(
-                "Tokens of {dropped} earlier service-account keys become invalid."
+                "Tokens of {dropped} earlier service-account keys need --service-account-key-file with the old file."
             ));
         }
         let logs = match self.credentials.is_k3s {

@@ -28,6 +28,13 @@ fn protobuf(api_version: &str, kind: &str) -> Vec<u8> {
 fn a_stored_version_is_converted_or_reported() {
     for (resource, group, kind, stored, expect) in [
         (
+            "endpointslices",
+            "discovery.k8s.io",
+            "EndpointSlice",
+            "v1beta1",
+            Some("v1"),
+        ),
+        (
             "mutatingadmissionpolicies",
             "admissionregistration.k8s.io",
             "MutatingAdmissionPolicy",

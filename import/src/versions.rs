@@ -4,6 +4,8 @@
 //!
 //! Upstream: `pkg/kubeapiserver/default_storage_factory_builder.go`.
 
+mod endpoint_slice;
+
 use api_machinery::{
     Form, Kind, ObjectExt, ObjectMutExt, ProtobufError, Schema, apply_defaults, decode,
     decode_protobuf, is_protobuf, parse_stored,
@@ -15,14 +17,14 @@ use crate::ConvertError;
 
 const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
 
-/// Whether its fields have the numbers, types and meanings of those in `v1`.
+/// Whether its fields are those of `v1`, except for what this module converts.
 fn reads_as_v1(api_version: &str, kind: &str) -> bool {
     match api_version.split_once('/').unwrap_or_default() {
         ("flowcontrol.apiserver.k8s.io", version) => version.starts_with("v1beta"),
         ("resource.k8s.io", "v1beta2") => true,
         ("resource.k8s.io", "v1beta1") => kind == "DeviceClass",
         ("networking.k8s.io", "v1beta1") => kind != "Ingress",
-        ("apps" | "extensions" | "discovery.k8s.io", _) => false,
+        ("apps" | "extensions", _) => false,
         (_, version) => version == "v1beta1",
     }
 }
@@ -45,6 +47,7 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
     }
     match written_as.as_str() {
         BETA_CRD => crd_to_v1(&mut object),
+        endpoint_slice::BETA => endpoint_slice::to_v1(&mut object),
         "policy/v1beta1" => budget_to_v1(&mut object),
         _ => {}
     }
@@ -73,12 +76,15 @@ fn from_protobuf(stored: &[u8], v1: &str) -> Result<(Value, String), ConvertErro
         Err(ProtobufError::Kind { api_version, kind })
             if api_version != BETA_CRD && reads_as_v1(&api_version, &kind) =>
         {
+            let mut bytes = match api_version.as_str() {
+                endpoint_slice::BETA => {
+                    endpoint_slice::renumbered(stored).ok_or(ConvertError::Encoding)?
+                }
+                _ => stored.to_vec(),
+            };
             // Field 1 of the envelope's field 1 is the apiVersion, and in protobuf the last occurrence counts.
-            let retype = v1.to_owned().encode_to_vec().encode_to_vec();
-            Ok((
-                read(&[stored, &retype].concat()).map_err(damaged)?,
-                api_version,
-            ))
+            bytes.extend(v1.to_owned().encode_to_vec().encode_to_vec());
+            Ok((read(&bytes).map_err(damaged)?, api_version))
         }
         Err(ProtobufError::Kind { api_version, .. }) => Err(ConvertError::Version(api_version)),
         Err(error) => Err(damaged(error)),

@@ -35,6 +35,11 @@ pub async fn run(args: StoreArgs) -> Result<()> {
         let path = config.data_dir.clone();
         tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&path)).await??;
     }
+    anyhow::ensure!(
+        !config.data_dir.join("member/snap/db").exists(),
+        "{} is a data directory of etcd: run `etcdctl snapshot save`, and `xebec snapshot restore` into another directory",
+        config.data_dir.display()
+    );
     let store = raft_store::Store::open(config).await?;
     if args.state.checks_at_start()
         && let Err(error) = store.check_against_others().await

@@ -65,6 +65,11 @@ items:
   kind: Service
   metadata: {name: web}
   spec: {type: NodePort, clusterIP: 10.100.0.80, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+- apiVersion: discovery.k8s.io/v1
+  kind: EndpointSlice
+  metadata: {name: zoned}
+  addressType: IPv4
+  endpoints: [{addresses: [10.244.1.1], zone: a, nodeName: old, hints: {forZones: [{name: b}]}}]
 - {apiVersion: v1, kind: ResourceQuota, metadata: {name: pods}, spec: {hard: {pods: 20}}}
 - {apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: db}, spec: {minAvailable: 0, selector: {matchLabels: {app: db}}}}
 - {apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: all}, spec: {podSelector: {}, ingress: [{}]}}

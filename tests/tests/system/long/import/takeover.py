@@ -21,6 +21,8 @@ def objects():
     resources = set(sh("kubectl api-resources --verbs=watch -o name").split())
     resources -= {"events", "events.events.k8s.io", "leases.coordination.k8s.io"}
     items = json.loads(sh(f"kubectl get -A --show-managed-fields -o json {','.join(resources)}"))["items"]
+    # Of some empty lists of 1.30, kubectl shows the list itself.
+    items = [item for item in items if not item["kind"].endswith("List")]
     return {f"{item['kind']} {item['metadata'].get('namespace', '')}/{item['metadata']['name']}": item for item in items}
 
 
@@ -48,6 +50,9 @@ def compare(before, source):
     after, found = objects(), []
     for name, old in before.items():
         new = after.get(name)
+        # The report lists it as left out.
+        if name == "APIService /v1beta3.flowcontrol.apiserver.k8s.io":
+            continue
         if not (new and is_reconciled(old) and old["metadata"]["uid"] == new["metadata"]["uid"]):
             found += [f"{name} {difference}" for difference in differences(old, new)]
     assert not found, "\n".join(found)
@@ -111,7 +116,7 @@ def change_node_over():
     before = sh(uid)
     sh(f"kubectl drain {NODE} --ignore-daemonsets --delete-emptydir-data --timeout 3m")
     kill("kubelet")
-    sh("ctr -n k8s.io tasks delete --force $(ctr -n k8s.io tasks list -q)")
+    wait("ctr -n k8s.io tasks list -q | xargs -r -n 1 ctr -n k8s.io tasks kill --signal SIGKILL")
     kill("containerd")
     sh(f"kubectl wait node/{NODE} --for condition=Ready=Unknown --timeout 3m")
     sh(f"mkdir -p node/agent/images; cp '{IMAGES}' node/agent/images")
