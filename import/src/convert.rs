@@ -46,7 +46,7 @@ pub enum ConvertError {
     Damaged(String),
 }
 
-/// Takes the source's keys in any order, and keeps no object.
+/// Takes the source's keys in any order, and keeps few objects.
 pub struct Converter {
     prefix: String,
     encryption: EncryptionConfig,
@@ -56,6 +56,9 @@ pub struct Converter {
     /// The node ports and IPAddresses that Services need, and the IPAddresses that the source has (from 1.33 on).
     allocations: BTreeMap<Bytes, Bytes>,
     addresses: HashSet<Bytes>,
+    /// Services that wait for the end, when it is known which of them, by namespace and name, k3s' ServiceLB has served.
+    load_balancers: Vec<(Bytes, Value)>,
+    served_by_k3s: HashSet<(String, String)>,
     survey: Survey,
 }
 
@@ -77,11 +80,13 @@ impl Converter {
             table,
             allocations: BTreeMap::new(),
             addresses: HashSet::new(),
+            load_balancers: Vec::new(),
+            served_by_k3s: HashSet::new(),
             survey: Survey::default(),
         }
     }
 
-    /// The key and the plain value for Xebec's store; none for what is left out.
+    /// The key and the plain value for Xebec's store; none for what is left out, or comes with [`Self::finish`].
     pub fn convert(
         &mut self,
         key: &[u8],
@@ -152,28 +157,30 @@ impl Converter {
         }
         match resource {
             "services" => self.allocations.extend(api_server::allocations_of(&object)),
+            "daemonsets" => {
+                let label = |name: &str| {
+                    object
+                        .label(&format!("svccontroller.k3s.cattle.io/{name}"))
+                        .map(str::to_owned)
+                };
+                self.served_by_k3s
+                    .extend(label("svcnamespace").zip(label("svcname")));
+            }
             "ipaddresses" => drop(self.addresses.insert(key.clone())),
             _ => {}
         }
-        if object
-            .finalizers()
-            .any(|name| K3S_FINALIZERS.contains(&name))
-        {
-            let others = object
-                .finalizers()
-                .filter(|name| !K3S_FINALIZERS.contains(name));
-            let others: Vec<Value> = others.map(Value::from).collect();
-            match others.is_empty() {
-                true => drop(object.remove_field(&["metadata", "finalizers"])),
-                false => object.set(&["metadata", "finalizers"], others),
-            }
+        if remove_finalizers(&mut object, &K3S_FINALIZERS) {
             count(
                 &mut self.survey.left_out,
                 &format!("finalizers of k3s on {resource}"),
             );
         }
         self.survey.note(resource, &object);
-        Some(serde_json::to_vec(&object).expect("a value is JSON").into())
+        if resource == "services" && object.text(&["spec", "type"]) == "LoadBalancer" {
+            self.load_balancers.push((key.clone(), object));
+            return None;
+        }
+        Some(encode(&object))
     }
 
     /// What describes the old API servers, and would stay for ever.
@@ -197,8 +204,42 @@ impl Converter {
     pub fn finish(mut self) -> (BTreeMap<Bytes, Bytes>, Survey) {
         self.allocations
             .retain(|key, _| !self.addresses.contains(key));
+        for (key, mut service) in self.load_balancers {
+            let name = (service.namespace().to_owned(), service.name().to_owned());
+            // Xebec leaves a Service that has addresses to whoever gave them.
+            if self.served_by_k3s.contains(&name) {
+                service.remove_field(&["status", "loadBalancer", "ingress"]);
+                remove_finalizers(
+                    &mut service,
+                    &["service.kubernetes.io/load-balancer-cleanup"],
+                );
+                count(
+                    &mut self.survey.left_out,
+                    "addresses of ServiceLB, which Xebec gives again",
+                );
+            }
+            self.allocations.insert(key, encode(&service));
+        }
         (self.allocations, self.survey)
     }
+}
+
+fn encode(object: &Value) -> Bytes {
+    serde_json::to_vec(object).expect("a value is JSON").into()
+}
+
+/// Whether it had one of them.
+fn remove_finalizers(object: &mut Value, names: &[&str]) -> bool {
+    if !object.finalizers().any(|name| names.contains(&name)) {
+        return false;
+    }
+    let others = object.finalizers().filter(|name| !names.contains(name));
+    let others: Vec<Value> = others.map(Value::from).collect();
+    match others.is_empty() {
+        true => drop(object.remove_field(&["metadata", "finalizers"])),
+        false => object.set(&["metadata", "finalizers"], others),
+    }
+    true
 }
 
 /// The start of a key, up to its slash of this number.

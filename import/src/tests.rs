@@ -130,3 +130,30 @@ fn no_prefix_of_a_ciphertext_decrypts_with_a_wrong_key() {
         }
     }
 }
+
+#[test]
+fn only_services_of_k3s_lose_their_addresses() {
+    let mut converter = converter();
+    for name in ["a", "b"] {
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "n", "name": name},
+            "spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
+        convert(
+            &mut converter,
+            &format!("services/specs/n/{name}"),
+            service.to_string(),
+        );
+    }
+    let labels = json!({"svccontroller.k3s.cattle.io/svcnamespace": "n", "svccontroller.k3s.cattle.io/svcname": "a"});
+    let set = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "svclb-a", "labels": labels}});
+    convert(
+        &mut converter,
+        "daemonsets/kube-system/svclb-a",
+        set.to_string(),
+    );
+    let services = converter.finish().0.into_values();
+    assert!(
+        services
+            .map(|json| String::from_utf8_lossy(&json).contains("192.0.2.1"))
+            .eq([false, true])
+    );
+}

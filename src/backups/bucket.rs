@@ -115,6 +115,13 @@ impl Bucket {
                 "--etcd-s3 needs --etcd-s3-access-key and --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             );
         };
+        let token = given(&args.etcd_s3_session_token);
+        ensure!(
+            ![access_key, token.unwrap_or_default()]
+                .concat()
+                .contains(char::is_control),
+            "--etcd-s3-access-key and --etcd-s3-session-token must each be on one line"
+        );
         let mut builder = AmazonS3Builder::new()
             .with_client_options(client_options(args, &url)?)
             .with_retry(RetryConfig {
@@ -130,7 +137,7 @@ impl Bucket {
             .with_disable_bulk_delete(true)
             .with_access_key_id(access_key)
             .with_secret_access_key(secret_key);
-        if let Some(token) = given(&args.etcd_s3_session_token) {
+        if let Some(token) = token {
             builder = builder.with_token(token);
         }
         Ok(Self {
