@@ -22,8 +22,8 @@ export const COLUMNS = {
   Pod: [NAME, STATUS, NAMESPACE, READY, ["Restarts", (row) => row.restarts], ["Node", (row) => link(`Node//${row.node}`)], AGE],
   Node: [
     NAME, STATUS,
-    ["CPU", (row) => meter("", row.cpuUsed, row.cpu)],
-    ["Memory", (row) => meter("", row.memoryUsed, row.memory)],
+    ["CPU", (row) => meter("CPU", row.cpuUsed, row.cpu), "phone"],
+    ["Memory", (row) => meter("Memory", row.memoryUsed, row.memory), "phone"],
     ADDRESS, VERSION, AGE,
   ],
   Event: [

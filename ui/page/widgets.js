@@ -38,7 +38,7 @@ export function meter(label, used, total) {
   const percent = used != null && total ? Math.round((100 * used) / total) : null;
   return h(
     percent >= 90 ? "div.meter.warning" : "div.meter",
-    label && h("span", label),
+    h("span", label),
     h("span.track", { style: `--part: ${Math.min(100, percent)}%` }),
     h("span", percent === null ? "–" : `${percent}%`),
   );
