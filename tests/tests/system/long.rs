@@ -3,6 +3,5 @@
 mod cargo_install;
 mod import;
 mod install;
-mod kube_prometheus;
 mod load;
 mod upgrade;

@@ -2,6 +2,7 @@
 
 mod autoscaling;
 mod check_perf;
+mod kube_prometheus;
 mod limits;
 mod rollout;
 mod slow_disk;
