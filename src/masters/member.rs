@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
 use pki::StoreTls;
-use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
+use raft_store::{Bootstrap, Config, Leadership, OpenError, PeerTls, Store, Tcp};
+use tokio::sync::watch;
 
 use super::fencing::{Fenced, PeerPort};
 use super::rejoin;
@@ -17,6 +18,7 @@ use super::rejoin;
 /// A wait for a majority that is longer than an election is explained, and then again and again.
 const FIRST_ADVICE: Duration = Duration::from_secs(10);
 const ADVICE_PERIOD: Duration = Duration::from_secs(60);
+const READ_RETRY: Duration = Duration::from_millis(500);
 
 /// Where other masters reach this one's member.
 pub fn peer_url(address: IpAddr, port: u16) -> String {
@@ -132,7 +134,7 @@ pub async fn reset(server: &Path) -> Result<()> {
 /// A member that cannot go on waits forever: the store reports why it stopped.
 pub async fn await_majority(store: &Store) {
     tokio::select! {
-        () = majority(store) => {}
+        () = majority(store.leadership(), || store.read_index()) => {}
         () = advise(store) => {}
     }
 }
@@ -155,18 +157,21 @@ async fn advise(store: &Store) {
     }
 }
 
-async fn majority(store: &Store) {
-    let mut leadership = store.leadership();
+async fn majority<F>(mut leadership: watch::Receiver<Leadership>, mut read_index: impl FnMut() -> F)
+where
+    F: Future<Output = Result<i64, raft_store::Error>>,
+{
     let mut logged = false;
     loop {
-        if leadership.borrow_and_update().leader.is_some() && store.read_index().await.is_ok() {
+        if leadership.borrow_and_update().leader.is_some() && read_index().await.is_ok() {
             return;
         }
         if !logged {
             tracing::info!("waiting for a majority of the masters");
             logged = true;
         }
-        if leadership.changed().await.is_err() {
+        // A read also times out under a leader that stays, while this member catches up.
+        if let Ok(Err(_)) = tokio::time::timeout(READ_RETRY, leadership.changed()).await {
             return std::future::pending().await;
         }
     }
@@ -208,4 +213,23 @@ fn removed(server: &Path, why: &str) -> Error {
         "{why}. To make this machine a master again, run `{} --join https://MASTER:6443` on it",
         rejoin::command(server)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_goes_on_after_a_slow_catch_up_under_the_same_leader() {
+        let (_stays, leadership) = watch::channel(Leadership {
+            leader: Some(1),
+            ..Leadership::default()
+        });
+        let mut reads = vec![Ok(1), Err(raft_store::Error::TimeoutApplied)];
+        let started = majority(leadership, || std::future::ready(reads.pop().unwrap()));
+        tokio::time::timeout(Duration::from_secs(60), started)
+            .await
+            .unwrap();
+        assert!(reads.is_empty());
+    }
 }
