@@ -130,14 +130,12 @@ fn meant(flag: &Arg, typed: &Value, written: &Value) -> Value {
 fn flags_of(entries: Map<String, Value>, command: &Command) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     for (name, value) in entries {
-        let has_own_default =
-            |flag: &Arg| flag.is_require_equals_set() && flag.get_default_values().is_empty();
         if let Some(text) = kubelet::list_text(&name, &value) {
             flags.push(format!("--{name}={}", text.context(name.clone())?));
             continue;
         }
         match value {
-            Value::Bool(false) if find(command, &name).is_some_and(has_own_default) => {
+            Value::Bool(false) if find(command, &name).is_some_and(Arg::is_require_equals_set) => {
                 flags.push(format!("--{name}=false"));
             }
             Value::Array(items) if WHOLE_LISTS.contains(&name.as_str()) => {
@@ -202,6 +200,24 @@ mod tests {
             let flags = parse(text, &server).and_then(|entries| flags_of(entries, &server));
             let found = flags.map_or_else(|error| error.to_string(), |flags| flags.join(" "));
             assert_eq!(found, expect, "{text}");
+        }
+    }
+
+    #[test]
+    fn false_reaches_every_flag_that_may_be_on_by_default() {
+        let server = crate::cli::subcommand("server");
+        for flag in server.get_arguments() {
+            if flag
+                .get_value_names()
+                .is_some_and(|names| names[0] == "BOOL")
+            {
+                let name = flag.get_long().unwrap();
+                let entries = parse(&format!("{name}: false"), &server).unwrap();
+                assert_eq!(
+                    flags_of(entries, &server).unwrap(),
+                    [format!("--{name}=false")]
+                );
+            }
         }
     }
 }
