@@ -219,11 +219,9 @@ impl Admission for PodSecurity {
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        if let ("namespaces", Some(namespace), Some(old)) = (
-            attributes.resource.as_str(),
-            &attributes.object,
-            &attributes.old,
-        ) {
+        if let ("namespaces", Some(namespace)) = (attributes.resource.as_str(), &attributes.object)
+        {
+            let old = attributes.old.as_deref().unwrap_or(&Value::Null);
             let warnings = self.existing(namespace, old).into_iter();
             warnings.for_each(|sentence| attributes.recorder.warn(sentence));
         }

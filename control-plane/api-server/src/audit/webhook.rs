@@ -22,7 +22,7 @@ const BUFFER_BYTES_LIMIT: usize = 64 << 20;
 /// A batch ends with the event that takes it beyond this.
 const BATCH_BYTES: usize = 4 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest wait, whatever is configured.
 const MIN_WAIT: Duration = Duration::from_millis(10);
 const LIST_HEAD: &[u8] =

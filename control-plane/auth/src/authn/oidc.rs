@@ -165,9 +165,12 @@ impl JwtAuthenticator {
             });
         }
         let time = |name: &str| {
-            claims[name]
-                .as_f64()
-                .ok_or_else(|| OidcError::Claim(name.into()))
+            // Some issuers write times as strings.
+            let quoted = claims[name]
+                .as_str()
+                .and_then(|text| text.parse::<u32>().ok());
+            let seconds = claims[name].as_f64().or(quoted.map(f64::from));
+            seconds.ok_or_else(|| OidcError::Claim(name.into()))
         };
         let now = now.as_duration().as_secs_f64();
         if time("exp")? < now {

@@ -70,6 +70,7 @@ fn wrong_tokens(cluster: &Cluster, issuer: &IdentityProvider) -> Result<()> {
         ("HS256", json!({}), "unsupported algorithm"),
         ("none", json!({}), "unsupported algorithm"),
         ("RS256", json!({"exp": 1_000_000_000}), "expired"),
+        ("RS256", json!({"exp": "1000000000"}), "expired"),
         ("RS256", json!({"exp": null}), "exp is missing"),
         ("RS256", json!({"nbf": 1e11}), "not before"),
         ("RS256", json!({"sub": "joe"}), "required claim sub"),
