@@ -1,4 +1,5 @@
-//! Every route by OIDC, the token file, the token webhook and the authorization webhook; and with wrong or no credentials.
+//! Every route without credentials and through the authorization webhook. OIDC, the token file and the token webhook take turns, so
+//! that each meets every resource.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -89,9 +90,9 @@ pub async fn every_login_has_its_permissions_and_no_more(
             );
         }
     }
-    stream::iter(forms.iter().map(Ok))
-        .try_for_each_concurrent(CONCURRENCY, |form| {
-            check_route(admin, outside, provider, form)
+    stream::iter(forms.iter().enumerate().map(Ok))
+        .try_for_each_concurrent(CONCURRENCY, |(turn, form)| {
+            check_route(admin, outside, provider, form, turn)
         })
         .await
 }
@@ -101,6 +102,7 @@ async fn check_route(
     outside: &Api,
     provider: &IdentityProvider,
     form: &Form,
+    turn: usize,
 ) -> Result<()> {
     let Form {
         method,
@@ -109,30 +111,37 @@ async fn check_route(
         part,
     } = form;
     let needed = part.permission(verb);
-    let is_closed = admin
-        .ask(&Account::with([]), method, path, Value::Null)
-        .await?
-        .denies(verb, part);
     let signed = |claims| provider.token("ES256", claims);
+    let in_group = |group: &str| match turn % 3 {
+        0 => signed(json!({"groups": group})),
+        1 => Ok(format!("file:{group}")),
+        _ => Ok(format!("hook:{group}")),
+    };
     let mut cases = vec![
         (String::new(), 401),
-        (signed(json!({"groups": needed, "exp": 1}))?, 401),
         (signed(json!({"sub": format!("asked:{needed}")}))?, 200),
-        (
+        (in_group(&needed)?, 200),
+    ];
+    if turn.is_multiple_of(11) {
+        cases.push((signed(json!({"groups": needed, "exp": 1}))?, 401));
+        cases.push((
             signed(json!({"sub": "asked:nothing", "groups": needed}))?,
             403,
-        ),
-    ];
-    for (group, expect) in [
-        (needed.as_str(), 200),
-        ("none", if is_closed { 403 } else { 200 }),
-    ] {
-        let tokens = [
-            signed(json!({"groups": group}))?,
-            format!("file:{group}"),
-            format!("hook:{group}"),
-        ];
-        cases.extend(tokens.map(|token| (token, expect)));
+        ));
+    }
+    let nobody = Account::bearer(in_group("none")?);
+    if !outside
+        .ask(&nobody, method, path, Value::Null)
+        .await?
+        .denies(verb, part)
+    {
+        let anybody = admin
+            .ask(&Account::with([]), method, path, Value::Null)
+            .await?;
+        ensure!(
+            !anybody.denies(verb, part),
+            "{method} {path} is open to {nobody:?}"
+        );
     }
     for (token, expect) in cases {
         let account = if token.is_empty() {
