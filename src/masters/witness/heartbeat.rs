@@ -13,8 +13,10 @@ use super::certificate::Certificate;
 use super::{CERTIFICATES, JOIN_AGAIN, REPORTS, Report, key, read};
 use crate::masters::versions;
 
-pub(super) const PERIOD: Duration = Duration::from_secs(2);
-const TTL_SECONDS: i64 = 6;
+/// Each heartbeat is two rounds of the leader, which is much of what an idle witness does.
+const PERIOD: Duration = Duration::from_secs(5);
+pub(super) const RETRY: Duration = Duration::from_secs(1);
+const TTL_SECONDS: i64 = 10;
 const QUORUM: &str = "quorum";
 
 /// Passes while the witness votes and has caught up.
@@ -68,7 +70,7 @@ impl Heartbeat {
                     format_args!("start the masters, and open the peer port in both directions; after a restore or reset, {JOIN_AGAIN}"),
                 ),
             }
-            sleep(PERIOD).await;
+            sleep(if quorum.passes() { PERIOD } else { RETRY }).await;
         }
     }
 

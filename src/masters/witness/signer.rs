@@ -37,7 +37,7 @@ async fn watch(store: &Store, pki: &Pki) -> Result<()> {
             }
         }
         // Compacted away, or the store is stopping.
-        tokio::time::sleep(super::heartbeat::PERIOD).await;
+        tokio::time::sleep(super::heartbeat::RETRY).await;
     }
 }
 
