@@ -94,9 +94,10 @@ impl Deadlines {
         expired
     }
 
-    /// Tries a revoke that failed again, a little later.
+    /// Tries a revoke that failed again, a little later, unless a new term has renewed the lease since.
     fn retry(&mut self, id: i64, now: Instant) {
-        if let Some(lease) = self.leases.get_mut(&id) {
+        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.ending) {
+            self.order.remove(&(lease.deadline, id));
             lease.deadline = now + Duration::from_millis(500);
             self.order.insert((lease.deadline, id));
         }
@@ -270,6 +271,23 @@ async fn until(deadline: Option<Instant>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_failure_of_a_revoke_neither_shortens_a_lease_nor_orders_it_twice() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut deadlines = Deadlines::default();
+        deadlines.grant(1, Duration::from_secs(5), start);
+        assert_eq!(deadlines.take_expired(at(5), 9), [1]);
+        deadlines.renew_all(at(6));
+        deadlines.retry(1, at(6));
+        assert_eq!(deadlines.next(), Some(at(11)));
+        assert_eq!(deadlines.take_expired(at(11), 9), [1]);
+        deadlines.retry(1, at(11));
+        deadlines.retry(1, at(12));
+        deadlines.revoke(1);
+        assert_eq!(deadlines.next(), None);
+    }
 
     #[test]
     fn leases_end_in_order_and_only_once() {
