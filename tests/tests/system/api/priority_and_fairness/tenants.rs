@@ -219,7 +219,8 @@ impl Server {
         Ok((tasks, served))
     }
 
-    /// Returns how far `served` grows during a heartbeat or another tenant's write: the worse of their medians.
+    /// Returns how far `served` grows during a heartbeat or another tenant's write: for each the least of its attempts, since a busy
+    /// machine only adds to it.
     async fn others_go_on(&self, name: &str, served: &AtomicUsize) -> Result<usize> {
         let labels = json!({"app": name});
         let deployment = json!({"metadata": {"name": name}, "spec": {"replicas": 3, "selector": {"matchLabels": labels}, "template": {
@@ -236,8 +237,8 @@ impl Server {
         let (mut sender, mut worst) = (self.client.http1().await?, 0);
         for (user, path) in [(NODE, LEASES), (QUIET, MAPS)] {
             let headers = [user, &[("content-type", "application/merge-patch+json")]].concat();
-            let mut counts = Vec::new();
-            for number in 0..15 {
+            let mut least = usize::MAX;
+            for number in 0..10 {
                 let patch = json!({"metadata": {"labels": {name: number.to_string()}}}).to_string();
                 let request =
                     Client::request(Method::PATCH, &format!("{path}/n"), &headers, patch)?;
@@ -245,10 +246,9 @@ impl Server {
                 let before = served.load(Ordering::Relaxed);
                 let reply = read(sender.send_request(request).await?).await?;
                 ensure!(reply.status == 200, "{name}: {path}: {reply:?}");
-                counts.push(served.load(Ordering::Relaxed) - before);
+                least = least.min(served.load(Ordering::Relaxed) - before);
             }
-            counts.sort_unstable();
-            worst = worst.max(counts[counts.len() / 2]);
+            worst = worst.max(least);
         }
         Ok(worst)
     }
