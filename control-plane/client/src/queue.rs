@@ -27,8 +27,8 @@ struct State<T> {
     working: HashMap<T, Option<Working>>,
     delayed: BinaryHeap<Reverse<(Instant, u64, Slot<T>)>>,
     failures: HashMap<T, u32>,
-    /// Keys whose batch period runs.
-    batched: HashSet<T>,
+    /// Keys whose batch period runs, and its end.
+    batched: HashMap<T, Instant>,
     sequence: u64,
     closed: bool,
 }
@@ -76,7 +76,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
             working: HashMap::new(),
             delayed: BinaryHeap::new(),
             failures: HashMap::new(),
-            batched: HashSet::new(),
+            batched: HashMap::new(),
             sequence: 0,
             closed: false,
         };
@@ -109,8 +109,12 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
 
     /// Adds the key after `period`, once for all such calls until then.
     pub fn add_batched(&self, key: T, period: Duration) {
+        if period.is_zero() {
+            return self.add(key);
+        }
         let mut state = self.0.0.lock();
-        if period.is_zero() || (!state.dirty.contains(&key) && state.batched.insert(key.clone())) {
+        if !state.dirty.contains(&key) && !state.batched.contains_key(&key) {
+            state.batched.insert(key.clone(), Instant::now() + period);
             drop(state);
             self.add_after(key, period);
         }
@@ -217,7 +221,10 @@ impl<T: Clone + Eq + Hash> State<T> {
             .is_some_and(|Reverse((at, ..))| *at <= now)
         {
             let Reverse((_, _, Slot(key))) = self.delayed.pop().expect("just peeked");
-            self.batched.remove(&key);
+            // Another timer of the key does not end its batch period.
+            if self.batched.get(&key).is_some_and(|end| *end <= now) {
+                self.batched.remove(&key);
+            }
             self.add(key);
         }
     }

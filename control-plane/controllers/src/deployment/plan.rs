@@ -401,7 +401,7 @@ mod tests {
         // Unhealthy old replicas go first, and healthy ones only as far as availability allows.
         check(&quarter, 3, set("o", 10, 6, 0), "o=6 o=5");
         // A status from before the last step allows no more than a current one.
-        check(&quarter, 3, set("o", 8, 10, 0), "o=5");
+        check(&quarter, 5, set("o", 8, 10, 0), "o=3");
         let no_surge = deployment(1, "0", "25%");
         check(&no_surge, 0, set("o", 1, 1, 0), "o=0");
         let no_loss = deployment(1, "1", "0");

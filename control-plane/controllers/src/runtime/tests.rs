@@ -37,9 +37,10 @@ impl Backend for OneNode {
         if *BROKEN.lock() == "watch" {
             return Ok(stream::empty().boxed());
         }
-        let changes = stream::repeat(()).then(|()| async {
+        let changes = stream::iter(0_u32..).then(|generation| async move {
             sleep(Duration::from_secs(1)).await;
-            let json = Bytes::from(r#"{"metadata":{"name":"n"}}"#);
+            let node = serde_json::json!({"metadata": {"name": "n", "generation": generation}});
+            let json = Bytes::from(node.to_string());
             RawEvent::Applied { json }
         });
         Ok(stream::iter([RawEvent::Synced]).chain(changes).boxed())
