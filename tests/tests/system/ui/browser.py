@@ -33,7 +33,7 @@ def ui(*flags):
 @contextmanager
 def chromium():
     """A tab, in which no script may fail and no dialog may open."""
-    program = shutil.which("chromium")
+    program = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     assert program, "chromium is missing: run scripts/setup-tests.sh"
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=program, args=FLAGS).new_page(viewport=DESKTOP)

@@ -54,10 +54,10 @@ def is_live(page):
     open_section(page, "Workloads")
     focused = page.get_by_role("link", name="talker")
     focused.focus()
-    kubectl("create job late --image=xebec-example:1 -- false")
+    kubectl("create cronjob late --image=absent --schedule=@yearly")
     expect(page.get_by_role("link", name="late")).to_be_visible()
     expect(focused).to_be_focused()
-    kubectl("delete job late")
+    kubectl("delete cronjob late")
     expect(page.get_by_role("link", name="late")).to_have_count(0)
     expect(focused).to_be_focused()
 

@@ -1,3 +1,4 @@
+# In the host's network: Chromium aborts its requests whenever a network device appears.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: talker}
@@ -6,6 +7,7 @@ spec:
   template:
     metadata: {labels: {app: talker}}
     spec:
+      hostNetwork: true
       containers:
         - name: main
           image: xebec-example:1
@@ -19,6 +21,7 @@ spec:
   template:
     metadata: {labels: {app: crasher}}
     spec:
+      hostNetwork: true
       containers:
         - name: main
           image: xebec-example:1
@@ -33,6 +36,7 @@ spec:
   template:
     metadata: {labels: {app: giant}}
     spec:
+      hostNetwork: true
       containers:
         - name: main
           image: xebec-example:1
@@ -46,6 +50,7 @@ spec:
   template:
     metadata: {labels: {app: unmounted}}
     spec:
+      hostNetwork: true
       containers:
         - name: main
           image: xebec-example:1
