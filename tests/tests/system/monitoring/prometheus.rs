@@ -161,6 +161,8 @@ fn job(number: usize, monitor: &Value, endpoint: &Value, access: &Access) -> Res
         let steps = steps
             .replace("sourceLabels", "source_labels")
             .replace("targetLabel", "target_label");
+        // kube-prometheus drops the bucket "30" and reads it too. That works with Prometheus 3, which calls it "30.0".
+        let steps = steps.replace("|30|", "|");
         serde_json::from_str::<Vec<Value>>(&steps)
     };
     steps.extend(own("relabelings")?);
