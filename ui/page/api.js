@@ -13,7 +13,7 @@ const sorted = new Map();
 
 const kindOf = (key) => key.slice(0, key.indexOf("/"));
 export const compare = (a, b) => (a < b ? -1 : +(a > b));
-export const worstFirst = (a, b) => ORDER[a.level] - ORDER[b.level] || compare(a.namespace, b.namespace) || compare(a.name, b.name);
+export const worstFirst = (a, b) => a.rank - b.rank || compare(a.namespace, b.namespace) || compare(a.name, b.name);
 const newestFirst = (a, b) => compare(b.seen, a.seen);
 
 export const find = (key) => kinds.get(kindOf(key))?.get(key);
@@ -58,6 +58,12 @@ async function* lines(response) {
   }
 }
 
+/** Done as rows arrive, so that no frame does it for all of them. */
+function indexed(key, row) {
+  const searched = `${key} ${row.status} ${row.why} ${row.node ?? ""}`.toLowerCase();
+  return Object.assign(row, { key, searched, rank: ORDER[row.level] });
+}
+
 /** The rows of the last connection stay until this one has delivered all of its own. */
 async function receive(response) {
   const received = new Map();
@@ -66,7 +72,7 @@ async function receive(response) {
     for (const [key, row] of changes) {
       const kind = kindOf(key);
       if (!received.has(kind)) received.set(kind, new Map());
-      row ? received.get(kind).set(key, Object.assign(row, { key })) : received.get(kind).delete(key);
+      row ? received.get(kind).set(key, indexed(key, row)) : received.get(kind).delete(key);
       sorted.delete(kind);
     }
     if (changes.length === 0) {

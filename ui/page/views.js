@@ -58,7 +58,7 @@ export function overview() {
         card(
           "Events",
           more("events"),
-          h("ul.items.brief", all("Event").slice(0, EVENTS).map((event) => item(event, event.owner, age(event.seen)))),
+          h("ul.items.brief", latestEvents().map((event) => item(event, event.owner, age(event.seen)))),
           notices("Event") || (all("Event").length === 0 && empty("None.")),
         ),
       ),
@@ -86,6 +86,12 @@ function usage(title, used, total, format) {
 function item(row, key, end) {
   const place = key.split("/", 2).filter(Boolean).join(" in ");
   return h(`li.${row.level}`, { "data-key": row.key }, h("div", link(key), " ", h("small", place)), end, h("p.why", row.why));
+}
+
+/** One for each reason, so that one busy workload does not fill the list. */
+function latestEvents() {
+  const byReason = Map.groupBy(all("Event"), (event) => event.status);
+  return [...byReason.values()].slice(0, EVENTS).map(([latest]) => latest);
 }
 
 function busiest(nodes) {
@@ -132,9 +138,8 @@ export function list(title, kinds) {
   const rows = kinds.map(rowsOf);
   const namespaces = new Set(rows[0].map((row) => row.namespace).filter(Boolean));
   const words = filter.text.toLowerCase().split(" ").filter(Boolean);
-  const searched = (row) => (row.searched ??= `${row.key} ${row.status} ${row.why} ${row.node ?? ""}`.toLowerCase());
   const isInNamespace = (row) => !filter.namespace || !row.namespace || row.namespace === filter.namespace;
-  const matches = (row) => isInNamespace(row) && words.every((word) => searched(row).includes(word));
+  const matches = (row) => isInNamespace(row) && words.every((word) => row.searched.includes(word));
   const control = (field, label) => ({
     "aria-label": label,
     value: filter[field],
