@@ -16,7 +16,8 @@ PODS = "/api/v1/namespaces/default/pods"
 SPEC = {"containers": [{"name": "main", "image": "app"}], "automountServiceAccountToken": False}
 # The browser reports frames of 50 ms and more, with their scripts, layout and paint.
 OBSERVER = """window.pauses = [];
-new PerformanceObserver(list => pauses.push(...list.getEntries().map(frame => [Math.round(frame.duration), location.hash])))
+new PerformanceObserver(list => pauses.push(...list.getEntries().map(frame => [Math.round(frame.duration), location.hash,
+  frame.scripts.map(script => `${script.invoker} ${Math.round(script.duration)}`)])))
   .observe({type: "long-animation-frame"})"""
 
 tls = Path(os.environ["KUBECONFIG"]).parent / "tls"
@@ -72,4 +73,4 @@ with chromium() as page, ui() as link:
     shows(page, "pod-499-19")
     pauses = page.evaluate("pauses")
     print("frames of 50 ms and more:", pauses)
-    assert all(duration <= MAX_PAUSE_MS for duration, _ in pauses)
+    assert all(duration <= MAX_PAUSE_MS for duration, *_ in pauses)
