@@ -162,18 +162,26 @@ async fn writes_go_on_beside_a_webhook_that_hangs() {
         .grant(user, &["create"], "", &["configmaps", "pods"])
         .await;
     let server = HookServer::start(|_| Value::Null).await;
-    let webhook = server.webhook("hang.example.com", &["/configmaps"]);
+    let mut webhook = server.webhook("hang.example.com", &["/configmaps"]);
+    // Longer than a request waits for a seat.
+    webhook["timeoutSeconds"] = 30.into();
     configure(&cluster, "validating", "c", vec![webhook]).await;
-    let hanging = (0..HANGING).map(|number| {
+    let mut hanging = Vec::new();
+    // One after the other: a burst could overflow the user's queues.
+    for number in 0..HANGING {
         let cluster = cluster.clone();
-        tokio::spawn(async move {
+        let write = tokio::spawn(async move {
             let object = map(&format!("m{number}"), json!({}));
             cluster.by(user, Verb::Post, MAPS, JSON, &object).await
-        })
-    });
-    let hanging: Vec<_> = hanging.collect();
-    while server.paths().len() < HANGING {
-        tokio::task::yield_now().await;
+        });
+        while server.paths().len() <= number {
+            assert!(
+                !write.is_finished(),
+                "write {number} did not reach the webhook"
+            );
+            tokio::task::yield_now().await;
+        }
+        hanging.push(write);
     }
     let made = cluster.by(user, Verb::Post, PODS, JSON, &pod("p")).await;
     made.expect("the webhook has nothing to do with pods");
