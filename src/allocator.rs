@@ -9,6 +9,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Both allocators release pages only while they are busy, and so would keep those of the last load.
+#[expect(clippy::disallowed_methods, reason = "a timer on a thread of its own")]
 pub fn trim_periodically() {
     let thread = std::thread::Builder::new().name("memory-trim".into());
     // Not vital.

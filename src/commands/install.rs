@@ -89,6 +89,10 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     }
     // It was needed once, and lets others join.
     set_token(service, None)?;
+    report_success(role).await
+}
+
+async fn report_success(role: &Role) -> Result<()> {
     match role {
         Role::Server(args) => greet(args).await,
         Role::Witness(_) => {

@@ -247,17 +247,10 @@ async fn start(
 ) -> Result<Running> {
     let (store, pki, tls) = (opened.store, opened.pki, opened.tls);
     notify_of_reset(args, identified, &store, &tls, lifetime);
-    let mut options = Options::default();
-    // They would lock out Xebec's own commands, and prevent a rollback.
-    options.auth.allows_users = false;
-    let front = Front::new(store.clone(), options, lifetime.shutdown.clone());
-    if args.store_client_port != 0 {
-        serve_store(args, identified, front.clone(), tls, lifetime).await?;
-    }
-    let health = &identified.health;
+    let front = etcd_front(args, identified, &store, tls, lifetime).await?;
+    let (name, health) = (&identified.node_name, &identified.health);
     monitor_disk(&store, server, health, lifetime);
     await_quorum(&store, health).await;
-    let name = &identified.node_name;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
     let settings = settings::decide(&store, args, name, opened.settings, &versions).await?;
@@ -321,6 +314,24 @@ async fn start(
         api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })
+}
+
+/// etcd's API over the store, served unless its port is 0.
+async fn etcd_front(
+    args: &ServerArgs,
+    identified: &Identified,
+    store: &Store,
+    tls: StoreTls,
+    lifetime: &Lifetime,
+) -> Result<Front> {
+    let mut options = Options::default();
+    // They would lock out Xebec's own commands, and prevent a rollback.
+    options.auth.allows_users = false;
+    let front = Front::new(store.clone(), options, lifetime.shutdown.clone());
+    if args.store_client_port != 0 {
+        serve_store(args, identified, front.clone(), tls, lifetime).await?;
+    }
+    Ok(front)
 }
 
 fn show_metrics(

@@ -111,14 +111,13 @@ impl ApiServer {
         let reader = Arc::new(CacheReader::new(caches.clone(), registry.clone()));
         let metrics = Metrics::default();
         let dialer = Arc::new(Dialer::new(reader.clone()));
-        let inside = Inside {
+        let security = (config.security)(Inside {
             reader: reader.clone(),
             backend: backend.clone(),
             interfaces: backend.clone(),
             admission_metrics: metrics.admission.clone(),
             dialer: dialer.clone(),
-        };
-        let security = (config.security)(inside);
+        });
         let aggregator = Aggregator::new(
             dialer.clone(),
             reader.clone(),

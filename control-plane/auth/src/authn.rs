@@ -95,7 +95,7 @@ impl Authentication {
         target: &[String],
         now: Timestamp,
     ) -> Result<(UserInfo, Vec<String>), TokenError> {
-        let own = self.0.tokens.audiences();
+        let own = self.0.tokens.accepted_audiences();
         let target = if target.is_empty() { own } else { target };
         let (user, named) = match (self.local_user(token, now).await, &self.0.options.webhook) {
             (Err(_), Some(webhook)) => webhook.authenticate(token, target).await?,

@@ -44,7 +44,7 @@ impl ServiceAccountTokens {
     }
 
     /// The audiences that the API server accepts.
-    pub(crate) fn audiences(&self) -> &[String] {
+    pub(crate) fn accepted_audiences(&self) -> &[String] {
         &self.0.config.accepted_audiences
     }
 

@@ -23,6 +23,7 @@ const IDLE_QUEUES_LIMIT: usize = 1024;
 const WIDTH_LIMIT: usize = 200;
 
 type Row = Vec<String>;
+type RowsOf = fn(&QueueSet, bool) -> Vec<Row>;
 
 macro_rules! row {
     ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
@@ -31,7 +32,7 @@ macro_rules! row {
 impl FlowControl {
     /// The table of this name, such as `dump_queues`.
     pub fn dump(&self, table: &str, with_details: bool) -> Option<String> {
-        let (columns, rows_of): (&[&str], fn(&QueueSet, bool) -> Vec<Row>) = match table {
+        let (columns, rows_of): (&[&str], RowsOf) = match table {
             "dump_priority_levels" => (&[LEVELS], level),
             "dump_queues" => (&[QUEUES], queues),
             "dump_requests" if with_details => (&[REQUESTS, DETAILS], requests),

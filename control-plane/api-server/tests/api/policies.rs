@@ -267,8 +267,8 @@ fn repeatable(value: &mut Value) {
     }
 }
 
-/// The responses to every kind of write of a pod.
-async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
+/// Every kind of write of a pod: verb, path, media type and body. That of a PUT is merged into the last response.
+fn writes_of_a_pod() -> Vec<(Verb, &'static str, &'static str, Value)> {
     const STRATEGIC: &str = "application/strategic-merge-patch+json";
     let mut new = pod("p");
     new["spec"]["automountServiceAccountToken"] = false.into();
@@ -276,8 +276,7 @@ async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
     let labels = |labels| json!({"metadata": {"labels": labels}});
     let status = |ready| json!({"status": {"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": ready}]}});
     let other = json!([{"manager": "a", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {}}}]);
-    let (mut last, mut responses) = (Value::Null, Vec::new());
-    for (verb, path, media, mut body) in [
+    vec![
         (Verb::Post, "?fieldManager=a", JSON, new),
         (
             Verb::Post,
@@ -331,7 +330,13 @@ async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
         ),
         (Verb::Delete, "/p", JSON, json!({})),
         (Verb::Delete, "/p", JSON, json!({"gracePeriodSeconds": 0})),
-    ] {
+    ]
+}
+
+/// The responses to those writes.
+async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
+    let (mut last, mut responses) = (Value::Null, Vec::new());
+    for (verb, path, media, mut body) in writes_of_a_pod() {
         if verb == Verb::Put {
             body = api_machinery::apply_merge_patch(&last, &body);
         }

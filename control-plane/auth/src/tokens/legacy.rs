@@ -95,7 +95,7 @@ impl ServiceAccountTokens {
             return None;
         }
         Some(self.check_legacy(token, &claims, now).and_then(|user| {
-            let own = self.audiences();
+            let own = self.accepted_audiences();
             let good_for: Vec<_> = target.iter().filter(|a| own.contains(a)).cloned().collect();
             match good_for.is_empty() {
                 true => Err(TokenError::Audience {

@@ -53,7 +53,9 @@ impl ServiceAccountTokens {
         let extended = seconds == EXTENDED_FROM_SECONDS
             && !options.strict_expiration
             && bound.pod.is_some()
-            && audiences.iter().all(|a| self.audiences().contains(a));
+            && audiences
+                .iter()
+                .all(|a| self.accepted_audiences().contains(a));
         let issued = now.as_second();
         let claims = Claims {
             aud: audiences,

@@ -66,7 +66,7 @@ impl ServiceAccountTokens {
         now: Timestamp,
     ) -> Option<Result<(UserInfo, Vec<String>), TokenError>> {
         let target = if audiences.is_empty() {
-            self.audiences()
+            self.accepted_audiences()
         } else {
             audiences
         };

@@ -38,6 +38,20 @@ fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
     Ok(process)
 }
 
+fn stop(seaweed: Process) -> Result<()> {
+    seaweed.kill()?;
+    // No flag moves these.
+    for socket in [
+        "filer-grpc-18888",
+        "master-grpc-19333",
+        "s3-grpc-18333",
+        "volume-grpc-18080",
+    ] {
+        let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{socket}.sock"));
+    }
+    Ok(())
+}
+
 fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
     let mut command = Command::new(binary()?);
     command.args(words.split(' ')).args(flags);
@@ -108,16 +122,7 @@ fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
         &data,
     )?
     .ok()?;
-    seaweed.kill()?;
-    // No flag moves these.
-    for socket in [
-        "filer-grpc-18888",
-        "master-grpc-19333",
-        "s3-grpc-18333",
-        "volume-grpc-18080",
-    ] {
-        let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{socket}.sock"));
-    }
+    stop(seaweed)?;
     cluster.spawn()?;
     cluster.wait_ready()?;
     contains(
