@@ -55,7 +55,7 @@ impl Folder {
         let id_file = path.with_extension("id");
         if !path.try_exists()? || !id_file.try_exists()? {
             atomic_file::write(&id_file, api_machinery::new_uid(), 0o600).map_err(|e| e.source)?;
-            fs::create_dir_all(path)?;
+            atomic_file::private_folder(path).map_err(|e| e.source)?;
         }
         Ok(Self {
             path: path.to_owned(),
