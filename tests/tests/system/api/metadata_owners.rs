@@ -41,6 +41,7 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
 /// Every name with a domain, in order.
 const MARKS: &[(&str, End)] = &[
     (".deviceclass.resource.k8s.io/devices", NoMark),
+    (".kube/config", NoMark),
     (
         "alpha.kubernetes.io/provided-node-ip",
         By("node/src/node/registration.rs"),
@@ -312,6 +313,9 @@ const MARKS: &[(&str, End)] = &[
         "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match",
         User,
     ),
+    ("pod-security.kubernetes.io/audit-violations", NoMark),
+    ("pod-security.kubernetes.io/enforce-policy", NoMark),
+    ("pod-security.kubernetes.io/exempt", NoMark),
     ("pod.alpha.kubernetes.io/init-container-statuses", User),
     ("pod.alpha.kubernetes.io/init-containers", User),
     ("pod.beta.kubernetes.io/init-container-statuses", User),
@@ -350,9 +354,12 @@ const MARKS: &[(&str, End)] = &[
         ByConstant("node/src/runtime_class.rs", "PREFIX"),
     ),
     ("scheduler.alpha.kubernetes.io/critical-pod", User),
+    ("scheduler.alpha.kubernetes.io/defaultTolerations", User),
+    ("scheduler.alpha.kubernetes.io/node-selector", User),
     ("scheduler.alpha.kubernetes.io/preferAvoidPods", User),
     ("scheduler.alpha.kubernetes.io/taints", User),
     ("scheduler.alpha.kubernetes.io/tolerations", User),
+    ("scheduler.alpha.kubernetes.io/tolerationsWhitelist", User),
     ("seccomp.security.alpha.kubernetes.io/pod", User),
     ("security.alpha.kubernetes.io/sysctls", User),
     ("security.alpha.kubernetes.io/unsafe-sysctls", User),
