@@ -12,6 +12,8 @@ mod policies;
 mod protobuf;
 #[path = "api/quotas.rs"]
 mod quotas;
+#[path = "api/races.rs"]
+mod races;
 #[path = "api/responses.rs"]
 mod responses;
 #[path = "api/routes.rs"]

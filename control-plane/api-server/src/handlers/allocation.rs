@@ -51,6 +51,22 @@ pub(crate) fn plan(
     Ok(extra_ops)
 }
 
+/// What the client asked for, before [`plan`] filled in the rest. Another attempt must start from it, or it would insist on the
+/// address or port that turned out to be taken.
+pub(crate) struct Requested(Option<Value>);
+
+impl Requested {
+    pub fn of(resource: &Resource, object: &Value) -> Self {
+        Self(resource.is("", "services").then(|| object["spec"].clone()))
+    }
+
+    pub fn restore(self, object: &mut Value) {
+        if let Some(spec) = self.0 {
+            object["spec"] = spec;
+        }
+    }
+}
+
 /// The keys and values that a store holds beside this Service.
 pub fn allocations_of(service: &Value) -> Vec<(Bytes, Bytes)> {
     let addresses = addresses::held(service).into_iter();

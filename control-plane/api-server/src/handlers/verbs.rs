@@ -4,6 +4,7 @@
 
 mod apply;
 mod create;
+mod create_on_update;
 mod custom;
 mod delete;
 mod delete_collection;

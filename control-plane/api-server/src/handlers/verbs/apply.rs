@@ -63,17 +63,15 @@ pub(super) async fn apply_object(
         }
         Ok(object)
     };
-    let outcome =
-        match update_object(core, cx, resource, path, Change::Apply(&change), dry_run).await {
-            Err(status) if status.is_not_found() && cx.info.subresource.is_empty() => {
-                super::create::require_create(core, cx)?;
-                let object = merged(None, &Conversions::default())?;
-                let created =
-                    super::create::create_applied(core, cx, resource, object, dry_run).await?;
-                (StatusCode::CREATED, created)
-            }
-            other => (StatusCode::OK, other?),
-        };
+    let update = || update_object(core, cx, resource, path, Change::Apply(&change), dry_run);
+    let create = || async {
+        let object = merged(None, &Conversions::default())?;
+        super::create::create_applied(core, cx, resource, object, dry_run).await
+    };
+    let outcome = match cx.info.subresource.is_empty() {
+        true => super::create_on_update::run(core, cx, resource, update, create).await?,
+        false => (StatusCode::OK, update().await?),
+    };
     decoding::report(cx, validation, &found.lock(), &expected)?;
     Ok(outcome)
 }

@@ -4,7 +4,6 @@
 
 use admission::{Attributes, Operation};
 use api_machinery::{ObjectExt, ObjectMutExt, Reason, Status, generate_name};
-use auth::RequestInfo;
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
@@ -32,18 +31,6 @@ pub(super) async fn run(
     let object = decoding::object(cx, resource, validation, &body)?;
     let created = create_object(core, cx, resource, object, dry_run).await?;
     render::object(cx, resource, StatusCode::CREATED, created)
-}
-
-/// Who may `update` or `patch` may not create by it: a PUT or an apply that finds nothing asks for `create` as well.
-///
-/// # Errors
-/// 403, as for a create.
-pub(super) fn require_create(core: &Core, cx: &Context) -> Result<(), Status> {
-    let info = RequestInfo {
-        verb: "create",
-        ..cx.info.clone()
-    };
-    core.authorize(&cx.user, &info)
 }
 
 /// Creates a decoded object of the served version; returns the bytes of the stored one.
@@ -155,11 +142,13 @@ async fn insert(
     for attempt in 0..allocation::PLANS_LIMIT {
         let settled = core.settle(&attributes).await?;
         let object = created(&mut stored, &mut attributes);
+        let requested = allocation::Requested::of(resource, object);
         let mut extra_ops = allocation::plan(core, resource, None, Some(object), attempt)?;
         core.add_extra_ops(&mut extra_ops, &settled)?;
         let name = object.name().to_owned();
         let key = resource.key(&cx.info.namespace, &name);
         let value = unparsed.encode(resource, object).await?;
+        requested.restore(object);
         if dry_run {
             return tried(core, resource, &key, &name, value).await;
         }

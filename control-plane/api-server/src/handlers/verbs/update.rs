@@ -23,7 +23,7 @@ use crate::registry::{Resource, prepare};
 use crate::storage::cache::CachedObject;
 
 /// Times that a change without a resourceVersion of its own is made again because others came first.
-const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
+pub(super) const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
 
 /// Which part of an object a change may touch.
 #[derive(Clone, Copy)]
@@ -113,24 +113,16 @@ pub(crate) async fn replace_object(
     let decoded = Mutex::new(Some(decode()?));
     let object = || decoded.lock().take().map_or_else(decode, Ok);
     let change = |current: &Value| Ok(path.narrowed(object()?, current));
-    let creates = matches!(path, UpdatePath::Main) && resource.strategy_options.creates_on_update;
-    match update_object(core, cx, resource, path, Change::Update(&change), dry_run).await {
-        Err(status) if creates && status.is_not_found() && missing(core, cx, resource).await? => {}
-        updated => return Ok((StatusCode::OK, updated?)),
+    let update = || update_object(core, cx, resource, path, Change::Update(&change), dry_run);
+    if !matches!(path, UpdatePath::Main) || !resource.strategy_options.creates_on_update {
+        return Ok((StatusCode::OK, update().await?));
     }
-    super::create::require_create(core, cx)?;
-    let mut object = object()?;
-    object.remove_field(&["metadata", "resourceVersion"]);
-    let created = super::create::create_object(core, cx, resource, object, dry_run).await?;
-    Ok((StatusCode::CREATED, created))
-}
-
-async fn missing(core: &Core, cx: &Context, resource: &Resource) -> Result<bool, Status> {
-    match super::latest(core, cx, resource).await {
-        Ok(_) => Ok(false),
-        Err(status) if status.is_not_found() => Ok(true),
-        Err(status) => Err(status),
-    }
+    let create = || async {
+        let mut object = object()?;
+        object.remove_field(&["metadata", "resourceVersion"]);
+        super::create::create_object(core, cx, resource, object, dry_run).await
+    };
+    super::create_on_update::run(core, cx, resource, update, create).await
 }
 
 /// Changes an object; returns the bytes of the stored one.

@@ -1,0 +1,57 @@
+//! Requests that lose a race in the store, which the client must not notice.
+
+use std::collections::BTreeSet;
+
+use api_client::Verb;
+use futures::{StreamExt, stream};
+use serde_json::{Value, json};
+
+use crate::server::{Server, start};
+
+const NAMESPACE: &str = "/api/v1/namespaces/default";
+const JSON: &str = "application/json";
+const APPLY: &str = "application/apply-patch+yaml";
+
+/// Among 400 random ports of 2,682, about 30 are taken already.
+#[tokio::test]
+async fn a_random_node_port_that_is_taken_is_replaced() {
+    let server = &start().await;
+    let create = |index| async move {
+        let ports = [80, 81, 82].map(|port| json!({"name": format!("p{port}"), "port": port}));
+        let spec =
+            json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports});
+        let service = json!({"metadata": {"name": format!("s{index}")}, "spec": spec});
+        let created = server
+            .post(&format!("{NAMESPACE}/services"), &service)
+            .await;
+        let spec = &created.expect("created")["spec"];
+        let ports = (0..3).map(|at| &spec["ports"][at]["nodePort"]);
+        let allocated = ports.chain([&spec["healthCheckNodePort"], &spec["clusterIP"]]);
+        Vec::from_iter(allocated.map(Value::to_string))
+    };
+    let services = stream::iter(0..100).map(create).buffer_unordered(10);
+    assert_eq!(BTreeSet::from_iter(services.concat().await).len(), 500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_create_on_update_at_once_all_succeed() {
+    let server = std::sync::Arc::new(start().await);
+    for index in 0..100 {
+        let (verb, media_type) = [(Verb::Put, JSON), (Verb::Patch, APPLY)][index % 2];
+        let clients = [(); 8].map(|()| {
+            let server = server.clone();
+            tokio::spawn(async move { write(&server, verb, media_type, index).await })
+        });
+        let uids = futures::future::try_join_all(clients).await;
+        assert_eq!(BTreeSet::from_iter(uids.expect("succeeded")).len(), 1);
+    }
+}
+
+/// Returns the uid.
+async fn write(server: &Server, verb: Verb, media_type: &'static str, index: usize) -> String {
+    let name = format!("e{index}");
+    let path = format!("{NAMESPACE}/endpoints/{name}?fieldManager=test");
+    let body = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": name}});
+    let written = server.raw(verb, &path, media_type, body.to_string()).await;
+    written.expect(media_type)["metadata"]["uid"].to_string()
+}
