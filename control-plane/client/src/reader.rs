@@ -18,6 +18,17 @@ pub trait ObjectReader: Send + Sync + 'static {
     /// From the cache, as it is now. `None` is all namespaces.
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
+    /// The same, but objects that do not hold `name` as a string may be left out, which saves parsing them.
+    fn list_naming(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: Option<&str>,
+        _name: &str,
+    ) -> Vec<Arc<Value>> {
+        self.list(group, plural, namespace)
+    }
+
     /// Whether a pod of a namespace that is bound to `node` passes `test`. `hint` is a text that such a pod is likely to hold.
     fn any_pod_on(
         &self,

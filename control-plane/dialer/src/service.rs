@@ -56,9 +56,9 @@ impl Dialer {
 
     /// The EndpointSlices of a Service.
     pub fn slices(&self, namespace: &str, name: &str) -> Vec<Arc<Value>> {
-        let mut slices = self
-            .reader
-            .list("discovery.k8s.io", "endpointslices", Some(namespace));
+        let mut slices =
+            self.reader
+                .list_naming("discovery.k8s.io", "endpointslices", Some(namespace), name);
         slices.retain(|slice| slice.label(SERVICE_NAME) == Some(name));
         slices
     }

@@ -34,6 +34,25 @@ impl CacheReader {
         self.caches.parsed.get(object, parse)
     }
 
+    fn list_containing(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: Option<&str>,
+        json: &str,
+    ) -> Vec<Arc<Value>> {
+        let Some(cache) = self.cache(group, plural) else {
+            return Vec::new();
+        };
+        let json = memchr::memmem::Finder::new(json);
+        cache
+            .all(&Scope::in_namespace(namespace.unwrap_or_default()))
+            .iter()
+            .filter(|object| json.find(&object.json).is_some())
+            .map(|object| self.parsed(group, plural, object))
+            .collect()
+    }
+
     fn cache(&self, group: &str, plural: &str) -> Option<Arc<KindCache>> {
         self.registry.preferred(group, plural)?.source().cloned()
     }
@@ -56,14 +75,17 @@ impl ObjectReader for CacheReader {
     }
 
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        let Some(cache) = self.cache(group, plural) else {
-            return Vec::new();
-        };
-        cache
-            .all(&Scope::in_namespace(namespace.unwrap_or_default()))
-            .iter()
-            .map(|object| self.parsed(group, plural, object))
-            .collect()
+        self.list_containing(group, plural, namespace, "")
+    }
+
+    fn list_naming(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Vec<Arc<Value>> {
+        self.list_containing(group, plural, namespace, &Value::from(name).to_string())
     }
 
     fn any_pod_on(

@@ -248,7 +248,7 @@ impl NodeAuthorizer {
 
     /// A secret that a volume of one of the node's pods names.
     fn some_volume(&self, node: &str, namespace: &str, name: &str) -> bool {
-        let volumes = self.reader.list("", "persistentvolumes", None);
+        let volumes = self.reader.list_naming("", "persistentvolumes", None, name);
         volumes
             .iter()
             .any(|v| volume_names_secret(v, namespace, name) && self.mounts(node, v))
