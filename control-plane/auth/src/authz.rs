@@ -128,14 +128,7 @@ impl Authorization {
     /// The same for callers that cannot await, such as CEL expressions. While a webhook is asked the thread blocks, and its
     /// other tasks move to another one (docs/adr/0083).
     pub fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
-        let mut decision = pin!(self.decide_async(user, query));
-        if let Some(known) = decision.as_mut().now_or_never() {
-            return known;
-        }
-        let Ok(_thread) = BLOCKED_THREADS.try_acquire() else {
-            return Decision::deny("too many requests are waiting for an authorization webhook");
-        };
-        tokio::task::block_in_place(|| Handle::current().block_on(decision))
+        block_on(self.decide_async(user, query))
     }
 
     /// `Ok` or upstream's 403.
@@ -209,4 +202,37 @@ pub fn denied(user: &UserInfo, query: &AccessQuery<'_>, reason: &str) -> Status 
         path: query.path,
     };
     Status::access_denied(&request, reason)
+}
+
+fn block_on(decision: impl Future<Output = Decision>) -> Decision {
+    let mut decision = pin!(decision);
+    if let Some(known) = decision.as_mut().now_or_never() {
+        return known;
+    }
+    let Ok(_thread) = BLOCKED_THREADS.try_acquire() else {
+        return Decision::deny("too many requests are waiting for an authorization webhook");
+    };
+    let decision = flow_control::release_while(decision);
+    tokio::task::block_in_place(|| Handle::current().block_on(decision))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_blocked_check_holds_no_seat() {
+        let pool = Arc::new(flow_control::WorkerSeats::new(1, 10));
+        let seats = pool.enter().await.expect("the only seat");
+        let other = tokio::spawn(async move { pool.enter().await.is_ok() });
+        let webhook = async {
+            let other = tokio::time::timeout(Duration::from_secs(60), other).await;
+            assert!(matches!(other, Ok(Ok(true))), "{other:?}");
+            Decision::deny("by the webhook")
+        };
+        let request = tokio::spawn(seats.hold(async { block_on(webhook) }));
+        assert_eq!(request.await.expect("ended").reason, "by the webhook");
+    }
 }
