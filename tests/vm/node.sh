@@ -6,6 +6,7 @@ check_cgroups() {
             [ "$(systemctl show --value --property TasksMax kubepods.slice)" = "$(cat pids.max)" ] &&
             [ $(($(systemctl show --value --property MemoryMax kubepods.slice) / 4096)) = $(($(cat memory.max) / 4096)) ]'
     step "Checking the OOM score of Xebec's containerd" run 'grep -x -- -999 /proc/$(pgrep --full "[c]ontainerd .*xebec.*config.toml")/oom_score_adj'
+    step "Checking that a shutdown does not stop the slices" run '[ "$(systemctl show --property Conflicts "kubepods*" | sort -u | xargs)" = Conflicts= ]'
     # The example's servers have a limit of 64Mi. A reload makes systemd write what it believes.
     step "Checking that containers are scopes in their pods' slices" run '
         systemctl daemon-reload && cd /sys/fs/cgroup/kubepods.slice/kubepods-burstable.slice &&

@@ -4,6 +4,7 @@
 //!
 //! Upstream: `vendor/github.com/opencontainers/cgroups/systemd`.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,23 +18,27 @@ use super::private_socket::{CallError, Manager, SOCKET};
 const TIMEOUT: Duration = Duration::from_secs(25);
 const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
 const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
+/// For `kubepods.slice`, and for all slices below it.
+const DROP_IN_FOLDERS: [&str; 2] = [
+    "/run/systemd/system/kubepods.slice.d",
+    "/run/systemd/system/kubepods-.slice.d",
+];
 
 type Properties = Vec<(&'static str, Variant<'static>)>;
 
 /// Whether systemd is this machine's or container's process 1. A container may see its host's `/run`.
 pub(super) fn is_running() -> bool {
-    let init = std::fs::read_to_string("/proc/1/comm").unwrap_or_default();
+    let init = fs::read_to_string("/proc/1/comm").unwrap_or_default();
     init.trim() == "systemd" && Path::new(SOCKET).exists()
 }
 
 /// Starts the slice if it is not active, and sets its limits.
 pub(super) async fn apply(slice: &str, unified: bool, limits: &[Limit]) -> Result<(), CgroupError> {
+    disable_default_dependencies()?;
     let change = async {
         let mut manager = Manager::connect().await?;
         let mut all = properties(unified, limits);
         all.push(("Description", "Kubernetes pods".into()));
-        // With them, systemd would end containers at a shutdown before their preStop hooks have run.
-        all.push(("DefaultDependencies", false.into()));
         let auxiliary: Vec<(&str, Properties)> = Vec::new();
         let start = (slice, "replace", all, auxiliary);
         match manager.call("StartTransientUnit", &start).await {
@@ -49,6 +54,20 @@ pub(super) async fn apply(slice: &str, unified: bool, limits: &[Limit]) -> Resul
     in_time(slice, change).await
 }
 
+/// With them, systemd would end containers at a shutdown before their preStop hooks have run. A transient unit's own property
+/// comes too late: systemd has loaded the slice by then, and keeps its conflict with `shutdown.target`.
+fn disable_default_dependencies() -> Result<(), CgroupError> {
+    const TEXT: &str = "# Written by Xebec.\n[Unit]\nDefaultDependencies=no\n";
+    for folder in DROP_IN_FOLDERS {
+        let path = Path::new(folder).join("xebec.conf");
+        if !fs::read_to_string(&path).is_ok_and(|text| text == TEXT) {
+            let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, TEXT));
+            written.map_err(|source| CgroupError::File { path, source })?;
+        }
+    }
+    Ok(())
+}
+
 /// Has the slice stopped, with all that still runs in it.
 pub(super) async fn stop(slice: &str) -> Result<(), CgroupError> {
     let change = async {
@@ -58,7 +77,10 @@ pub(super) async fn stop(slice: &str) -> Result<(), CgroupError> {
             outcome => outcome,
         }
     };
-    in_time(slice, change).await
+    in_time(slice, change).await?;
+    // Older versions make no transient unit of a slice that has a drop-in, and keep its properties here.
+    let _ = fs::remove_dir_all(format!("/run/systemd/system.control/{slice}.d"));
+    Ok(())
 }
 
 fn properties(unified: bool, limits: &[Limit]) -> Properties {

@@ -64,6 +64,8 @@ echo "pods run in slices, whose limits survive a reload and come back"
 await driver_is systemd
 await runs_in web "$(slice web)"
 await limited web 64
+# Or a shutdown would end containers before their preStop hooks.
+[ "$(systemctl show --property Conflicts "kubepods*" | sort -u | xargs)" = Conflicts= ]
 systemctl daemon-reload
 systemctl daemon-reexec
 limited web 64
