@@ -6,15 +6,14 @@
 DISK=$TOOLS/vm
 
 install_qemu() {
-    local tool tools=()
-    for tool in qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils; do
-        dpkg --status $tool >/dev/null 2>&1 || tools+=($tool)
+    local tool tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils)
+    for tool in "${tools[@]}"; do
+        # One at a time: QEMU's installation removes a qemu-utils of another version.
+        [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$tool" 2>/dev/null)" != installed ] || continue
+        echo "==> Installing $tool"
+        apt-get update -q >/dev/null
+        DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$tool" >/dev/null || fail "cannot install $tool"
     done
-    [ ${#tools[@]} != 0 ] || return 0
-    echo "==> Installing ${tools[*]}"
-    apt-get update -q >/dev/null
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${tools[@]}" >/dev/null ||
-        fail "cannot install ${tools[*]}; if qemu-utils is from backports, install qemu-system-x86 from there too"
 }
 
 # make_disk FOLDER: writes the disk, its kernel and initrd, and root's SSH key there.
