@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use nix::sys::prctl;
 use node_io::{Process, processes, program_path, same_file};
 use rustix::process::Pid;
 use tokio::process::Command;
@@ -37,7 +38,8 @@ pub(super) fn spawn(
     let log = log_file::open(&paths.log);
     let log = log.map_err(ContainerdError::file("cannot open", &paths.log))?;
     let errors = log.try_clone().map_err(cannot_start())?;
-    let mut child = Command::new(&facts.containerd)
+    let mut command = Command::new(&facts.containerd);
+    command
         .arg("--config")
         .arg(&paths.config)
         .env("PATH", program_path())
@@ -48,14 +50,22 @@ pub(super) fn spawn(
         .stdout(Stdio::from(log))
         .stderr(Stdio::from(errors))
         .process_group(0)
-        .kill_on_drop(false)
-        .spawn()
-        .map_err(cannot_start())?;
+        .kill_on_drop(false);
+    let mut child = with_transparent_huge_pages(|| command.spawn()).map_err(cannot_start())?;
     let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
     let pid = pid.ok_or(ContainerdError::Exited(None))?;
     // A child has to be waited for, or it stays behind as a zombie.
     tokio::spawn(async move { child.wait().await });
     Process::of(pid).map_err(cannot_start())
+}
+
+/// Xebec disables them for itself, which containerd and every container would inherit.
+fn with_transparent_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
+    // Where this is not allowed, they were not disabled either.
+    let _ = prctl::set_thp_disable(false);
+    let child = spawn();
+    let _ = prctl::set_thp_disable(true);
+    child
 }
 
 /// Whether a containerd binary runs on this machine at all.

@@ -56,6 +56,15 @@ fn logs_are_rotated(kubectl: &Kubectl, pod: &str) -> Result<()> {
     })
 }
 
+/// `status` is a container's `/proc/PID/status`.
+fn inherits_nothing_from_the_agent(status: &str) -> Result<()> {
+    let own = std::fs::read_to_string("/proc/self/status")?;
+    let inherited = ["THP_enabled:", "NoNewPrivs:"];
+    own.lines()
+        .filter(|line| inherited.iter().any(|name| line.starts_with(name)))
+        .try_for_each(|line| contains(status, line))
+}
+
 #[test]
 fn settings_take_effect_and_volumes_stay_found() -> Result<()> {
     let scratch = tempfile::tempdir()?;
@@ -83,10 +92,9 @@ fn settings_take_effect_and_volumes_stay_found() -> Result<()> {
     eventually("the agent's API answers", TIMEOUT, || {
         kubectl.run("exec first -- cp /proc/1/status /data/status")
     })?;
-    contains(
-        &kubectl.run("exec first -- cat /data/status")?,
-        "Seccomp:\t2",
-    )?;
+    let status = kubectl.run("exec first -- cat /data/status")?;
+    contains(&status, "Seccomp:\t2")?;
+    inherits_nothing_from_the_agent(&status)?;
     logs_are_rotated(&kubectl, "first")?;
     let shown = kubectl.run("get --raw /api/v1/nodes/node-1/proxy/configz")?;
     let shown = &serde_json::from_str::<Value>(&shown)?["kubeletconfig"];
