@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags};
 use nix::sys::statvfs::{FsFlags, statvfs};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::MountError;
 
@@ -50,9 +51,16 @@ pub(super) fn at(path: &Path) -> Result<Option<Mount>, MountError> {
     Ok(all.into_iter().rfind(|mount| mount.point == path))
 }
 
-/// Whether something is mounted at exactly this path.
+/// Whether something is mounted at exactly this path. Since Linux 5.8 that needs no table, which grows with every pod. Not for
+/// network file systems, where a look at the path may hang.
 pub(super) fn is_mount_point(path: &Path) -> Result<bool, MountError> {
-    Ok(at(path)?.is_some())
+    const ROOT: StatxAttributes = StatxAttributes::MOUNT_ROOT;
+    match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
+        Ok(about) if about.stx_attributes_mask.contains(ROOT) => {
+            Ok(about.stx_attributes.contains(ROOT))
+        }
+        _ => Ok(at(path)?.is_some()),
+    }
 }
 
 fn parse(line: &str) -> Option<Mount> {
@@ -211,11 +219,13 @@ mod tests {
         for _ in 0..2 {
             bind(&from, &to, true).expect("read-only");
             assert_eq!(below(&to).expect("read").len(), 1);
+            assert!(is_mount_point(&to).expect("statx"));
             std::fs::write(to.join("file"), "").expect_err("read-only");
         }
         for _ in 0..2 {
             unmount(&to).expect("unmounted");
             assert_eq!(at(&to).expect("mountinfo"), None);
+            assert!(!is_mount_point(&to).expect("statx"));
         }
         assert!(from.join("file").exists());
     }
