@@ -1,5 +1,6 @@
 //! Firewalls of the host that would drop the cluster's packets. In nftables a packet must pass every table, so ours cannot overrule them.
 
+use cluster_settings::{ClusterSettings, NetworkBackend};
 use node::PreflightFailure;
 use serde_json::Value;
 
@@ -9,6 +10,7 @@ use crate::machine::output;
 const BRIDGE: &str = "xebec0";
 const VXLAN_PORT: u16 = 8472;
 const PROBE_PORT: u16 = 8473;
+const WIREGUARD_PORT: u16 = 51820;
 
 pub fn check(role: &Role) -> Vec<PreflightFailure> {
     let ruleset = output("nft", &["--json", "list", "ruleset"]).unwrap_or_default();
@@ -18,17 +20,53 @@ pub fn check(role: &Role) -> Vec<PreflightFailure> {
         .into_iter()
         .filter(|(flag, ..)| needed(flag));
     let mut ports: Vec<_> = ports.map(|(.., port)| (port, "tcp")).collect();
-    if role.node().is_some() {
-        ports.extend([(VXLAN_PORT, "udp"), (PROBE_PORT, "udp")]);
+    let settings = known_settings(role);
+    let backend = settings
+        .as_ref()
+        .map_or(NetworkBackend::Auto, |s| s.backend);
+    let has_bridge = role.node().is_some() && backend != NetworkBackend::None;
+    if has_bridge {
+        let udp = tunnel_port(backend).into_iter().chain([PROBE_PORT]);
+        ports.extend(udp.map(|port| (port, "udp")));
     }
+    let primary = if role.address_search().is_ipv6 {
+        "ip6"
+    } else {
+        "ip"
+    };
+    let is_dual_stack = settings.is_some_and(|s| s.cluster_cidrs.len() > 1);
     let items = ruleset["nftables"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
     let rules: Vec<_> = items.iter().filter_map(|item| item.get("rule")).collect();
     let chains = items.iter().filter_map(|item| item.get("chain"));
-    chains
-        .filter_map(|chain| check_chain(chain, &rules, &ports, role.node().is_some()))
-        .collect()
+    let check = |chain: &Value| {
+        let ports = match chain["family"].as_str()? {
+            family if family == primary || family == "inet" => &ports[..],
+            // Machines reach each other in the primary family.
+            "ip" | "ip6" if is_dual_stack => &[],
+            _ => return None,
+        };
+        check_chain(chain, &rules, ports, has_bridge)
+    };
+    chains.filter_map(check).collect()
+}
+
+/// A node knows none before it has joined.
+fn known_settings(role: &Role) -> Option<ClusterSettings> {
+    match role {
+        Role::Server(args) => crate::masters::settings::expected(args).ok(),
+        Role::Agent(args) => node::saved_settings(&args.data_dir.join("agent")),
+        Role::Witness(_) => None,
+    }
+}
+
+fn tunnel_port(backend: NetworkBackend) -> Option<u16> {
+    match backend {
+        NetworkBackend::Auto | NetworkBackend::Vxlan => Some(VXLAN_PORT),
+        NetworkBackend::WireGuard => Some(WIREGUARD_PORT),
+        NetworkBackend::Routes | NetworkBackend::None => None,
+    }
 }
 
 /// A chain that drops by default must have rules that name our bridge and ports. Rules by address or range are not understood, so
@@ -37,7 +75,7 @@ fn check_chain(
     chain: &Value,
     rules: &[&Value],
     ports: &[(u16, &str)],
-    runs_pods: bool,
+    has_bridge: bool,
 ) -> Option<PreflightFailure> {
     let [family, table, name, hook] =
         ["family", "table", "name", "hook"].map(|key| chain[key].as_str().unwrap_or_default());
@@ -47,7 +85,7 @@ fn check_chain(
         .collect();
     let last = rules.iter().rfind(|rule| rule["chain"] == name);
     let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
-    if !drops || !matches!(family, "ip" | "inet") {
+    if !drops {
         return None;
     }
     let text: String = rules.iter().map(|rule| rule["expr"].to_string()).collect();
@@ -59,8 +97,8 @@ fn check_chain(
     let insert = |condition: String| format!("nft insert rule {chain_name} {condition} accept");
     let mut fixes = Vec::new();
     // The agent adds its own rules to the chains of iptables, which Docker and ufw use, and to firewalld.
-    let is_iptables = chain_name == format!("ip filter {}", hook.to_uppercase());
-    if runs_pods && !is_iptables && table != "firewalld" && !names(BRIDGE) {
+    let is_iptables = family != "inet" && table == "filter" && name == hook.to_uppercase();
+    if has_bridge && !is_iptables && table != "firewalld" && !names(BRIDGE) {
         match (hook, table) {
             ("forward", _) => fixes.extend(
                 [
@@ -82,7 +120,9 @@ fn check_chain(
         fixes.push(match table {
             "firewalld" => format!("firewall-cmd --add-port={port}/{protocol}"),
             _ if names("ufw") => format!("ufw allow {port}/{protocol}"),
-            _ if is_iptables => format!("iptables -I INPUT -p {protocol} --dport {port} -j ACCEPT"),
+            _ if is_iptables => {
+                format!("{family}tables -I INPUT -p {protocol} --dport {port} -j ACCEPT")
+            }
             _ => insert(format!("{protocol} dport {port}")),
         });
     }
@@ -128,7 +168,8 @@ mod tests {
             ("ip filter INPUT input drop", &ufw, "ufw allow 6443/tcp"),
             ("ip filter INPUT input drop", &open, ""),
             ("ip filter INPUT input accept", &reject, "iptables -I INPUT -p tcp --dport 6443 -j ACCEPT"),
-            ("ip6 filter INPUT input drop", &ufw, ""),
+            ("ip6 filter FORWARD forward drop", &ufw, ""),
+            ("ip6 filter INPUT input accept", &reject, "ip6tables -I INPUT -p tcp --dport 6443 -j ACCEPT"),
             ("inet firewalld filter_INPUT input accept", &reject, "firewall-cmd --add-port=6443/tcp"),
             ("inet firewalld filter_FORWARD forward accept", &reject, ""),
             ("inet own in input drop", &open, "nft insert rule inet own in iifname xebec0 accept"),
