@@ -275,6 +275,8 @@ pub struct ServerArgs {
     pub security: security::SecurityArgs,
     #[command(flatten, next_help_heading = "Audit log")]
     pub audit: audit::AuditArgs,
+    #[command(flatten, next_help_heading = "Datastore")]
+    pub quota: state::QuotaArgs,
     #[command(flatten, next_help_heading = "Snapshots")]
     pub snapshots: snapshot::ScheduleArgs,
     #[command(flatten, next_help_heading = "Metrics")]

@@ -1,4 +1,4 @@
-//! Flags of `xebec store` for quota, compaction, corruption checks and `--force-new-cluster`. Named as etcd's.
+//! Flags of the store for quota, compaction, corruption checks and `--force-new-cluster`. Named as etcd's.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use raft_store::AutoCompaction;
 use super::feature_gates::{self, FeatureGate};
 
 #[derive(Args, Debug, Clone)]
-pub struct StateArgs {
+pub struct QuotaArgs {
     /// Database size in bytes above which writes are rejected and the NOSPACE alarm is raised; 0 means the default of 2 GiB, a
     /// negative number disables the quota.
     #[arg(
@@ -18,6 +18,22 @@ pub struct StateArgs {
         allow_negative_numbers = true
     )]
     pub quota_backend_bytes: i64,
+}
+
+impl QuotaArgs {
+    /// The quota in the store's terms, where 0 is none.
+    pub fn bytes(&self) -> u64 {
+        match self.quota_backend_bytes {
+            0 => raft_store::limits::QUOTA_BACKEND_BYTES,
+            bytes => u64::try_from(bytes).unwrap_or(0),
+        }
+    }
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct StateArgs {
+    #[command(flatten)]
+    pub quota: QuotaArgs,
     /// Whether --auto-compaction-retention is a duration or a number of revisions.
     #[arg(long, value_enum, default_value_t = CompactionMode::Periodic)]
     pub auto_compaction_mode: CompactionMode,
@@ -70,14 +86,6 @@ pub enum CompactionMode {
 }
 
 impl StateArgs {
-    /// The quota in the store's terms, where 0 is none.
-    pub fn quota(&self) -> u64 {
-        match self.quota_backend_bytes {
-            0 => raft_store::limits::QUOTA_BACKEND_BYTES,
-            bytes => u64::try_from(bytes).unwrap_or(0),
-        }
-    }
-
     /// How often the members' hashes are compared, if at all.
     pub fn corrupt_check(&self) -> anyhow::Result<Option<Duration>> {
         let interval = duration("corrupt-check-time", &self.corrupt_check_time)?;
@@ -132,7 +140,9 @@ mod tests {
     fn retention_is_read_as_etcd_reads_it() {
         let check = |mode, retention: &str, expect: Result<Option<AutoCompaction>, ()>| {
             let args = StateArgs {
-                quota_backend_bytes: 0,
+                quota: QuotaArgs {
+                    quota_backend_bytes: 0,
+                },
                 auto_compaction_mode: mode,
                 auto_compaction_retention: retention.to_owned(),
                 corrupt_check_time: "0s".to_owned(),

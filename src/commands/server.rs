@@ -193,6 +193,7 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
         advertise_address: identified.advertise_address,
         peer_port: args.store_peer_port,
         client_port: args.store_client_port,
+        quota_bytes: args.quota.bytes(),
         fenced: &identified.fenced,
     };
     masters::complete_take_over(server)?;
@@ -327,6 +328,7 @@ async fn etcd_front(
     let mut options = Options::default();
     // They would lock out Xebec's own commands, and prevent a rollback.
     options.auth.allows_users = false;
+    options.quota_bytes = args.quota.bytes().cast_signed();
     let front = Front::new(store.clone(), options, lifetime.shutdown.clone());
     if args.store_client_port != 0 {
         serve_store(args, identified, front.clone(), tls, lifetime).await?;

@@ -132,7 +132,7 @@ fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
     config.name = args.name.clone();
     config.client_urls = args.advertise_client_urls.clone();
     cluster::configure(&args.peers, &mut config)?;
-    config.quota_backend_bytes = args.state.quota();
+    config.quota_backend_bytes = args.state.quota.bytes();
     config.max_request_bytes = args.max_request_bytes;
     config.max_txn_ops = args.max_txn_ops;
     let options = Options {

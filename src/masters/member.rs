@@ -38,6 +38,8 @@ pub struct Member<'a> {
     pub peer_port: u16,
     /// 0 for none.
     pub client_port: u16,
+    /// 0 for none.
+    pub quota_bytes: u64,
     pub fenced: &'a Fenced,
 }
 
@@ -72,6 +74,7 @@ pub async fn open(
     let mut config = Config::new(server.join("store"));
     config.name = member.name.to_owned();
     config.bootstrap = bootstrap;
+    config.quota_backend_bytes = member.quota_bytes;
     if member.peer_port != 0 {
         config.peer_urls = vec![peer_url(member.advertise_address, member.peer_port)];
         config.listen_peer_urls = config.peer_urls.clone();

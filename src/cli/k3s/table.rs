@@ -161,7 +161,8 @@ const PROXY: &[Row] = &[
 const ETCD: &[Row] = &[
     ("auto-compaction-* snapshot-count", Needless("the datastore compacts by itself")),
     ("listen-metrics-urls metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
-    ("quota-backend-bytes heartbeat-interval election-timeout", Refused("a master's datastore has fixed limits and timers; remove it")),
+    ("quota-backend-bytes", Same),
+    ("heartbeat-interval election-timeout", Refused("a master's datastore has fixed timers; remove it")),
 ];
 
 /// What a component's own rows do not match.

@@ -95,7 +95,8 @@ impl Master {
 fn two_servers_start_by_flags_and_variables() -> Result<()> {
     let first = Folder::new(&[])?.start(
         "K3S_TOKEN=SECRET K3S_NODE_NAME=one k3s server --cluster-init --tls-san=cluster.example.org --disable traefik,servicelb \
-         --write-kubeconfig-mode 644 -o kube/k3s.yaml --flannel-backend=wireguard-native --flannel-external-ip",
+         --write-kubeconfig-mode 644 -o kube/k3s.yaml --flannel-backend=wireguard-native --flannel-external-ip \
+         --etcd-arg quota-backend-bytes=8589934592",
     )?;
     first.has(
         "log",
@@ -111,6 +112,10 @@ fn two_servers_start_by_flags_and_variables() -> Result<()> {
             .kubectl
             .run("get configmap xebec-config -n kube-system -o yaml")?,
         "network-backend: wireguard",
+    )?;
+    contains(
+        &first.kubectl.run("get --raw /metrics?component=store")?,
+        "etcd_server_quota_backend_bytes 8589934592",
     )?;
 
     let secret = token(first.kubectl.kubeconfig(), &["create", "--role=server"])?;
