@@ -172,7 +172,9 @@ fn install_again(reader: &mut Reader, master: &FreshMachine) -> Result<()> {
     master.run("echo '# a comment' >>/etc/xebec/server.yaml")?;
     reader.follow(master, INSTALL, "Change the configuration")?;
     ensure!(before != changed && changed == master.invocation()?);
-    let printed = master.fail("xebec install server --cluster-domain other.example")?;
+    let wrong = "xebec install server --cluster-domain other.example";
+    contains(&master.fail(wrong)?, "nothing was installed")?;
+    let printed = master.fail(&format!("{wrong} --skip-checks"))?;
     contains(&printed, "--cluster-domain: the cluster has")?;
     contains(&printed, "The previous configuration was restored")?;
     master.run("grep 'a comment' /etc/xebec/server.yaml && xebec install server")?;

@@ -106,7 +106,7 @@ fn doubts([first, second, node]: [&FreshMachine; 3]) -> Result<()> {
     contains(&first.fail(beside)?, "another upgrade")?;
     ensure!(before == invocations()?);
     let printed = upgrade_to(env!("CARGO_PKG_VERSION"))?;
-    for part in ["it is broken", "stopped after 0 of 3", ") again"] {
+    for part in ["it is broken", "stopped after 0 of 3", "was rolled back to"] {
         contains(&printed, part)?;
     }
     ensure!(
