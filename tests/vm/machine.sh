@@ -6,12 +6,13 @@
 DISK=$TOOLS/vm
 
 install_qemu() {
-    local tool tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils)
+    local tool updated= tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils)
     for tool in "${tools[@]}"; do
         # One at a time: QEMU's installation removes a qemu-utils of another version.
         [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$tool" 2>/dev/null)" != installed ] || continue
         echo "==> Installing $tool"
-        apt-get update -q >/dev/null
+        [ -n "$updated" ] || apt-get update -q >/dev/null
+        updated=yes
         DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$tool" >/dev/null || fail "cannot install $tool"
     done
 }
