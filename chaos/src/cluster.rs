@@ -5,6 +5,7 @@
 mod agents;
 mod api;
 mod capped;
+mod delay;
 pub mod disk;
 mod masters;
 mod member;
@@ -15,6 +16,7 @@ mod witness;
 
 pub use agents::script;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,9 +28,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::bench::Kubeconfig;
 use crate::bench::store::Client;
 pub use api::Api;
+pub use delay::can_delay;
 pub use masters::{API_PORT, leader};
 pub use member::Member;
-pub use network::{Drop, Network, can_delay};
+pub use network::{Drop, Network};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// How long one question to one member may take.
@@ -65,6 +68,8 @@ pub struct Setting {
     pub folder: PathBuf,
     /// No namespaces even if they can be had.
     pub loopback: bool,
+    /// Between any two members.
+    pub round_trip: Duration,
     /// The library that delays fsync.
     pub slow_fsync: Option<PathBuf>,
     /// The library that sets the clock wrong.
@@ -79,6 +84,7 @@ pub struct Cluster {
     /// They end before their network goes.
     pub members: Vec<Member>,
     pub agents: Vec<Member>,
+    delayed_links: BTreeMap<[usize; 2], delay::DelayedLink>,
     pub network: Network,
     /// Whether the masters have a virtual IP address and a pool for load balancers.
     pub announces: bool,
@@ -120,12 +126,14 @@ impl Cluster {
         let mut cluster = Self {
             members,
             agents: Vec::new(),
+            delayed_links: BTreeMap::new(),
             network,
             announces: false,
             setting: setting.clone(),
             additions: 0,
             kubeconfig: None,
         };
+        cluster.set_round_trips(&[])?;
         match setting.level {
             Level::Store => cluster.found_stores().await?,
             Level::Cluster | Level::Nodes => cluster.found_masters().await?,

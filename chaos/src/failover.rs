@@ -114,6 +114,7 @@ impl FailoverArgs {
             agents: 0,
             folder: self.data_dir.clone(),
             loopback: self.level == Level::Store && self.fault == Fault::Kill,
+            round_trip: Duration::ZERO,
             upgrade_to: None,
             slow_fsync: match self.fsync_delay {
                 0 => None,

@@ -93,6 +93,7 @@ fn setting(args: &PowerLossArgs, members: usize, folder: &str) -> Result<Setting
         agents: 0,
         folder: std::path::absolute(args.data_dir.join(folder))?,
         loopback: true,
+        round_trip: Duration::ZERO,
         slow_fsync: None,
         clock_offset: None,
         disk_bytes: None,

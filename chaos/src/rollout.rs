@@ -85,6 +85,7 @@ async fn measure(args: &RolloutArgs) -> Result<()> {
         agents: args.agents,
         folder: args.data_dir.clone(),
         loopback: false,
+        round_trip: Duration::ZERO,
         upgrade_to: None,
         slow_fsync: None,
         clock_offset: None,

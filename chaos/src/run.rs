@@ -67,6 +67,9 @@ pub struct RunArgs {
     /// Run members on loopback, without faults of the network, even if this may make namespaces.
     #[arg(long)]
     pub loopback: bool,
+    /// The round trip between any two members, for the whole run (root).
+    #[arg(long, default_value_t = 0, conflicts_with = "loopback")]
+    pub round_trip_ms: u64,
     /// A variable for the members' environment: NAME=VALUE. May be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     pub environment: Vec<(String, String)>,
@@ -178,9 +181,13 @@ impl RunArgs {
                 .map(|file| format!(" --{flag} {}", file.display()))
         });
         let witness = if self.witness { " --witness" } else { "" };
+        let distance = match self.round_trip_ms {
+            0 => String::new(),
+            millis => format!(" --round-trip-ms {millis}"),
+        };
         let programs: String = programs.into_iter().flatten().collect();
         format!(
-            "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}{programs}{witness}"
+            "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}{programs}{witness}{distance}"
         )
     }
 
@@ -322,6 +329,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         agents: args.agents(),
         folder: args.data_dir.clone(),
         loopback: args.loopback,
+        round_trip: Duration::from_millis(args.round_trip_ms),
         slow_fsync: kinds.contains(&Kind::SlowFsync).then_some(slow_fsync),
         clock_offset: either(Kind::Clock, Kind::NodeClock).then_some(clock_offset),
         disk_bytes: either(Kind::FullDisk, Kind::FullInodes).then_some(match args.level {

@@ -55,7 +55,7 @@ impl Kind {
             | Self::Flap
             | Self::Loss => (has.links, "needs network namespaces (root)"),
             Self::WitnessAhead => (has.witness, "needs a witness (--witness)"),
-            Self::Delay => (has.delay, "needs a kernel with netem"),
+            Self::Delay => (has.delay, "needs network namespaces and TUN devices (root)"),
             Self::SlowFsync => (
                 has.slow_fsync,
                 "needs the library slow-fsync beside this program (cargo build -p slow-fsync)",
@@ -228,9 +228,7 @@ impl Nemesis {
             Kind::Isolate | Kind::CutOff | Kind::OneWay | Kind::Bridge | Kind::Loss => {
                 cut(cluster, strike.kind, targets, drops)
             }
-            Kind::Delay => targets
-                .iter()
-                .try_for_each(|target| cluster.network.set_delay(*target, true)),
+            Kind::Delay => cluster.set_round_trips(targets),
             Kind::Provision => {
                 let name = format!("provision-{}", random.clone().below(1_000_000));
                 // A cluster that is still busy with the last fault may make none in time.
@@ -330,11 +328,11 @@ async fn restore(cluster: &mut Cluster, master: usize, until: Instant) -> Result
 
 /// Undoes all faults: every member runs, hears the others, and has its disk.
 pub async fn heal(cluster: &mut Cluster) -> Result<()> {
+    cluster.set_round_trips(&[])?;
     let mut was_full = false;
     for number in 0..cluster.members.len() {
         if cluster.network.has_links() {
             cluster.network.set_drops(number, &[])?;
-            cluster.network.set_delay(number, false)?;
         }
         cluster.members[number].signal(Signal::SIGCONT)?;
         if cluster.members[number].delay_file().exists() {
