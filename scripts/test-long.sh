@@ -6,6 +6,13 @@ cd "$(dirname "$0")/.."
 all=(install containerd upgrade import load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
+chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
+
+run_chaos() { # run_chaos PART FLAG...
+    cargo build --profile quick "${TEST_TARGETS[@]}" &&
+        scripts/sandbox.sh "$CARGO_TARGET_DIR/quick/chaos" run --minutes "$CHAOS_MINUTES" --data-dir "$CARGO_TARGET_DIR/$1" "${@:2}"
+}
+
 run_part() {
     case $1 in
     containerd)
@@ -19,18 +26,28 @@ run_part() {
     install | upgrade | import | load) scripts/test.sh --profile "$1" ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;
-    chaos) run_part chaos-store && run_part chaos-cluster && run_part chaos-nodes ;;
-    chaos-*)
-        cargo build --profile quick "${TEST_TARGETS[@]}" &&
-            scripts/sandbox.sh "$CARGO_TARGET_DIR/quick/chaos" run --level "${1#chaos-}" --minutes "$CHAOS_MINUTES" --data-dir "$CARGO_TARGET_DIR/$1"
+    chaos) for one in "${chaos_parts[@]}"; do run_part "$one" || return; done ;;
+    chaos-distance) run_chaos "$1" --level cluster --round-trip-ms 300 --rate 10 --clients 5 ;;
+    chaos-operations)
+        local commit packed older=$CARGO_TARGET_DIR/xebec-released versions=()
+        commit=$(sed -n 's/^## .* (commit \(.*\))$/\1/p' CHANGELOG.md | sed -n 1p)
+        packed=${XEBEC_TEST_DATA:-}/released/$commit/xebec.xz
+        if [ -f "$packed" ]; then
+            xz -dc "$packed" | install -D /dev/stdin "$older" || return
+            versions=(--program "$older" --upgrade-to "$CARGO_TARGET_DIR/quick/xebec")
+        else
+            echo "==> Skipping upgrades and rollbacks: XEBEC_TEST_DATA has no released/$commit/xebec.xz"
+        fi
+        run_chaos "$1" --level operations "${versions[@]}"
         ;;
+    chaos-*) run_chaos "$1" --level "${1#chaos-}" ;;
     esac
 }
 
 [ $# -gt 0 ] || set -- "${all[@]}"
 for part; do
-    [[ " ${all[*]} chaos-store chaos-cluster chaos-nodes " = *" $part "* ]] ||
-        { echo "error: there is no part '$part'; there are: ${all[*]}, and chaos-store, chaos-cluster, chaos-nodes" >&2; exit 2; }
+    [[ " ${all[*]} ${chaos_parts[*]} " = *" $part "* ]] ||
+        { echo "error: there is no part '$part'; there are: ${all[*]}, and ${chaos_parts[*]}" >&2; exit 2; }
 done
 failed=
 for part; do

@@ -185,7 +185,7 @@ const OF_NODES: &[(&str, &str, Check)] = &[
 pub fn all(level: Level, history: &History) -> Vec<Verdict> {
     let checkers = match level {
         Level::Store => CHECKERS,
-        Level::Cluster => OF_CLUSTERS,
+        Level::Cluster | Level::Operations => OF_CLUSTERS,
         Level::Nodes => OF_NODES,
     };
     let run = |(name, promise, check): &(&'static str, &'static str, Check)| {

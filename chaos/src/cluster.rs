@@ -51,6 +51,8 @@ pub enum Level {
     Cluster,
     /// Masters, and nodes that run real containers beside them: databases with volumes.
     Nodes,
+    /// Masters and nodes that go through the manual's procedures in place of faults (root).
+    Operations,
 }
 
 /// How members are started.
@@ -136,7 +138,7 @@ impl Cluster {
         cluster.set_round_trips(&[])?;
         match setting.level {
             Level::Store => cluster.found_stores().await?,
-            Level::Cluster | Level::Nodes => cluster.found_masters().await?,
+            _ => cluster.found_masters().await?,
         }
         cluster.found_agents().await?;
         Ok(cluster)
@@ -227,7 +229,7 @@ impl Cluster {
             let reply = match self.setting.level {
                 _ if self.is_witness(number) => self.witness_responds(number).await,
                 Level::Store => self.store_responds(number).await,
-                Level::Cluster | Level::Nodes => self.master_responds(number).await,
+                _ => self.master_responds(number).await,
             };
             let Err(error) = reply else { return Ok(()) };
             let member = &mut self.members[number];
@@ -242,11 +244,11 @@ impl Cluster {
     pub async fn replace(&mut self, number: usize) -> Result<()> {
         match self.setting.level {
             Level::Store => self.replace_store(number).await,
-            Level::Cluster | Level::Nodes => self.replace_master(number).await,
+            _ => self.replace_master(number).await,
         }
     }
 
-    async fn wipe(&mut self, number: usize) -> Result<()> {
+    pub async fn wipe(&mut self, number: usize) -> Result<()> {
         // It may end by itself; nobody waits for that.
         self.members[number].kill().await?;
         let data = self.members[number].data();

@@ -19,6 +19,11 @@ pub async fn run_async(command: &mut tokio::process::Command) -> Result<String> 
 fn printed(command: &Command, output: std::io::Result<Output>) -> Result<String> {
     let output = output.with_context(|| format!("{command:?}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {}", said.trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let printed = String::from_utf8_lossy(&output.stdout);
+    ensure!(
+        output.status.success(),
+        "{command:?}: {printed}{}",
+        said.trim()
+    );
+    Ok(printed.into_owned())
 }

@@ -94,7 +94,7 @@ pub fn run(args: &FailoverArgs) -> Result<()> {
     match args.level {
         Level::Cluster => in_one_thread(measure(args)),
         Level::Store => in_one_thread(store::measure(args)),
-        Level::Nodes => bail!("`chaos rollout` kills masters under real nodes"),
+        Level::Nodes | Level::Operations => bail!("`chaos rollout` kills masters under real nodes"),
     }
 }
 

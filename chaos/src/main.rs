@@ -4,7 +4,8 @@
 //! Kubernetes, `volumes` as databases on real nodes), injects faults by a seeded schedule (`faults`), and records every call and
 //! event (`history`). The checkers (`check`) are pure, and each has tests with histories that it must reject. `power_loss` records
 //! what a member asks of its disk, builds the disks that a power loss may leave by POSIX's rules, and starts a member on each.
-//! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load.
+//! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load; `operations` follows
+//! the manual's procedures.
 
 mod addresses;
 mod bench;
@@ -17,6 +18,7 @@ mod history;
 mod kube;
 mod load;
 mod observe;
+mod operations;
 mod planted;
 mod power_loss;
 mod processes;

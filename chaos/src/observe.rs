@@ -98,7 +98,7 @@ fn sources(cluster: &Cluster) -> Result<Vec<Source>> {
             url,
             client: Box::default(),
         }),
-        Level::Cluster | Level::Nodes => Ok(Source::Master {
+        _ => Ok(Source::Master {
             name: cluster.members[number].name.clone(),
             api: Box::new(cluster.api(number)?),
         }),

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ use crate::load::{self, Pace, Shared};
 use crate::observe::{Observed, watch_leader};
 use crate::random::Random;
 use crate::report;
-use crate::{addresses, upgrade, volumes};
+use crate::{addresses, operations, upgrade, volumes};
 
 #[derive(Args, Clone)]
 pub struct RunArgs {
@@ -40,6 +40,9 @@ pub struct RunArgs {
         default_value = "mixed"
     )]
     pub faults: Vec<String>,
+    /// At the level `operations`: these procedures in this order, in place of random ones for --minutes.
+    #[arg(long, value_enum, value_name = "LIST", value_delimiter = ',')]
+    pub procedures: Vec<operations::Procedure>,
     /// Decides the schedule of faults; a fresh one if none is given.
     #[arg(long)]
     pub seed: Option<u64>,
@@ -58,7 +61,7 @@ pub struct RunArgs {
     /// Two masters and a witness, at the level `cluster`.
     #[arg(long, conflicts_with = "upgrade_to")]
     pub witness: bool,
-    /// Nodes with real containers beside them, at the level `nodes` and in an upgrade.
+    /// Nodes with real containers beside them, at the levels `nodes` and `operations` and in an upgrade.
     #[arg(long, default_value_t = 2)]
     pub nodes: usize,
     /// Members' data and logs are here, and the history if it is wrong. What was there is removed.
@@ -130,6 +133,18 @@ pub fn in_one_thread(work: impl Future<Output = Result<()>>) -> Result<()> {
 async fn run_and_verify(args: &RunArgs) -> Result<()> {
     let seed = args.seed.unwrap_or_else(fresh_seed);
     println!("seed {seed}");
+    if args.level == Level::Operations {
+        ensure!(
+            args.faults == ["mixed"] && args.report.is_none() && args.nodes > 0,
+            "--level operations needs a node, and takes neither --faults nor --report"
+        );
+        let (setting, ..) = prepare(args)?;
+        return operations::run(&setting, &args.procedures, args.length(), seed).await;
+    }
+    ensure!(
+        args.procedures.is_empty(),
+        "--procedures needs --level operations"
+    );
     let run = perform(args, seed).await?;
     text::print(&run);
     if let Some(file) = &args.report {
@@ -174,6 +189,7 @@ impl RunArgs {
             Level::Store => "store",
             Level::Cluster => "cluster",
             Level::Nodes => "nodes",
+            Level::Operations => "operations",
         };
         let programs = [("program", &self.program), ("upgrade-to", &self.upgrade_to)];
         let programs = programs.map(|(flag, file)| {
@@ -189,6 +205,10 @@ impl RunArgs {
         format!(
             "cargo run --release -p chaos -- run --level {level} --minutes {minutes} --faults {faults} --seed {seed}{programs}{witness}{distance}"
         )
+    }
+
+    fn length(&self) -> Duration {
+        Duration::from_secs_f64(self.minutes * 60.0)
     }
 
     fn program(&self) -> Result<PathBuf> {
@@ -208,9 +228,9 @@ impl RunArgs {
     /// How many nodes run real containers.
     pub fn agents(&self) -> usize {
         match self.level {
-            Level::Nodes => self.nodes,
+            Level::Nodes | Level::Operations => self.nodes,
             Level::Cluster if self.is_upgrade() => self.nodes,
-            Level::Store | Level::Cluster => 0,
+            _ => 0,
         }
     }
 
@@ -231,7 +251,7 @@ impl RunArgs {
     fn kinds(&self, has: Needs) -> Result<(Vec<Kind>, Vec<String>)> {
         let mixed = self.faults == ["mixed"];
         let wanted: Vec<Kind> = match mixed {
-            true if self.is_upgrade() => Vec::new(),
+            true if self.is_upgrade() || self.level == Level::Operations => Vec::new(),
             true => Kind::all().collect(),
             false => self
                 .faults
@@ -285,6 +305,7 @@ impl Load {
                 Ok(Self::Cluster(kube, working))
             }
             Level::Nodes => volumes::start(cluster, &random).await.map(Self::Nodes),
+            Level::Operations => bail!("the level `operations` has procedures, not faults"),
         }
     }
 
@@ -334,7 +355,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
         clock_offset: either(Kind::Clock, Kind::NodeClock).then_some(clock_offset),
         disk_bytes: either(Kind::FullDisk, Kind::FullInodes).then_some(match args.level {
             Level::Store => DISK_BYTES,
-            Level::Cluster | Level::Nodes => MASTER_DISK_BYTES,
+            _ => MASTER_DISK_BYTES,
         }),
         environment: args.environment.clone(),
     };
@@ -344,7 +365,7 @@ fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
 /// Runs and checks.
 pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     let (setting, kinds, left_out) = prepare(args)?;
-    let length = Duration::from_secs_f64(args.minutes * 60.0);
+    let length = args.length();
     let mut cluster = Cluster::start(&setting).await?;
     let containers = match args.is_upgrade() && args.nodes > 0 {
         true => Some(upgrade::Containers::start(&cluster).await?),
@@ -361,7 +382,7 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     // The first pods of nodes take a while to start. Other clients' calls are timed from their own start.
     let start = match args.level {
         Level::Nodes => Instant::now(),
-        Level::Store | Level::Cluster => begun,
+        _ => begun,
     };
     let observer = watch_leader(&cluster, start, observed.clone())?;
     let addresses = addresses::Observer::start(&cluster).await?;

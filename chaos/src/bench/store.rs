@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cpu;
 use cases::{CASES, Case, Kind};
-pub use client::{Client, Stream, says_it_leads};
+pub use client::{Client, Stream, frame, says_it_leads};
 use load::Pace;
 use report::{Footprint, Summary};
 use server::{Peer, Role};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Api, Cluster, START_LIMIT};
+use super::{Api, Cluster, Level, Member, START_LIMIT};
 use crate::bench::Kubeconfig;
 use crate::command::run_async;
 
@@ -23,9 +23,7 @@ impl Cluster {
         self.announces = self.network.has_links() && help.contains("--api-vip");
         self.set_master_arguments(0, None);
         self.start_member(0)?;
-        let file = self.members[0].data().join("server/admin.kubeconfig");
         self.await_response(0, START_LIMIT).await?;
-        ensure!(file.is_file(), "{} is not there", file.display());
         for number in 1..self.members.len() {
             self.join(number, 0).await?;
             self.await_response(number, START_LIMIT).await?;
@@ -33,22 +31,28 @@ impl Cluster {
         Ok(())
     }
 
-    /// `join`: whom it joins, and the token.
-    fn set_master_arguments(&mut self, number: usize, join: Option<(usize, String)>) {
-        let address = self.address(number);
-        let mut arguments = vec![
+    pub(super) fn server_arguments(&self, member: &Member, host: usize) -> Vec<String> {
+        let address = self.address(host);
+        vec![
             "server".to_owned(),
-            format!("--data-dir={}", self.members[number].data().display()),
-            format!("--node-name={}", self.members[number].name),
+            format!("--data-dir={}", member.data().display()),
+            format!("--node-name={}", member.name),
             format!("--advertise-address={address}"),
             "--disable-agent".to_owned(),
-        ];
-        if self.announces {
+        ]
+    }
+
+    /// `join`: whom it joins, and the token.
+    pub fn set_master_arguments(&mut self, number: usize, join: Option<(usize, String)>) {
+        let mut arguments = self.server_arguments(&self.members[number], number);
+        // The manual gives the cluster's flags to its first master only.
+        let adopts_settings = self.level() == Level::Operations && self.kubeconfig.is_some();
+        if !self.announces {
+            arguments.push(format!("--bind-address={}", self.address(number)));
+        } else if !adopts_settings {
             let (vip, pool) = (self.network.api_vip(), self.network.pool_address());
             arguments.push(format!("--api-vip={vip}"));
             arguments.push(format!("--load-balancer-pool={pool}-{pool}"));
-        } else {
-            arguments.push(format!("--bind-address={address}"));
         }
         if let Some((master, token)) = join {
             let master = self.address(master);
@@ -58,7 +62,7 @@ impl Cluster {
         self.members[number].arguments = arguments;
     }
 
-    pub(super) async fn xebec(&self, number: usize, arguments: &[&str]) -> Result<String> {
+    pub async fn xebec(&self, number: usize, arguments: &[&str]) -> Result<String> {
         let mut command = self
             .network
             .command(number, self.program(&self.members[number]));
@@ -85,27 +89,58 @@ impl Cluster {
         })
     }
 
+    /// Takes the first master's, which a change of the CA rewrites.
+    pub fn read_kubeconfig(&mut self) -> Result<()> {
+        let file = self.members[0].data().join("server/admin.kubeconfig");
+        self.kubeconfig = Some(Kubeconfig::read(&file)?);
+        Ok(())
+    }
+
+    /// Waits until all members respond and vote.
+    pub async fn await_voters(&mut self) -> Result<()> {
+        for number in 0..self.members.len() {
+            self.await_response(number, START_LIMIT).await?;
+        }
+        crate::wait::until(START_LIMIT, async || {
+            let listed = self.api(0)?.get(MASTERS, READY_LIMIT).await?;
+            let listed: serde_json::Value = serde_json::from_slice(&listed)?;
+            let members = listed["members"].as_array().context("members")?;
+            let all_vote = members.iter().all(|member| member["votes"] == true);
+            ensure!(all_vote && members.len() == self.members.len(), "{listed}");
+            Ok(())
+        })
+        .await
+    }
+
     pub fn api(&self, number: usize) -> Result<Api> {
         self.kubeconfig(number).map(Api::new)
     }
 
     pub(super) async fn master_responds(&mut self, number: usize) -> Result<()> {
+        // Commands need the file, which a new master writes just after its API has become ready.
+        let file = self.members[number].data().join("server/admin.kubeconfig");
+        ensure!(file.is_file(), "{} does not exist", file.display());
         if self.kubeconfig.is_none() {
-            let file = self.members[0].data().join("server/admin.kubeconfig");
-            self.kubeconfig = Some(Kubeconfig::read(&file)?);
+            self.read_kubeconfig()?;
         }
         self.api(number)?.get(READY, READY_LIMIT).await.map(drop)
     }
 
-    pub(super) async fn replace_master(&mut self, number: usize) -> Result<()> {
+    /// Returns the master on which the command ran.
+    pub async fn remove_master(&mut self, number: usize) -> Result<usize> {
         let another = self.another(number)?;
         let name = self.members[number].name.clone();
         self.xebec(another, &["member", "remove", &name]).await?;
+        Ok(another)
+    }
+
+    pub(super) async fn replace_master(&mut self, number: usize) -> Result<()> {
+        let another = self.remove_master(number).await?;
         self.wipe(number).await?;
         self.join(number, another).await
     }
 
-    async fn join(&mut self, number: usize, master: usize) -> Result<()> {
+    pub(super) async fn join(&mut self, number: usize, master: usize) -> Result<()> {
         if self.is_witness(number) {
             self.set_witness_arguments(number, master).await?;
         } else {

@@ -1,10 +1,11 @@
-//! All masters go back to a snapshot while the nodes keep running, by the commands of docs/backups.md.
+//! Snapshots, restores, resets and test copies while the nodes keep running, by the commands of docs/backups.md.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::{API_PORT, Cluster, START_LIMIT};
+use super::{API_PORT, Cluster, Member, START_LIMIT};
+use crate::command::run_async;
 
 impl Cluster {
     /// Returns the file.
@@ -21,15 +22,59 @@ impl Cluster {
             member.kill().await?;
         }
         let name = snapshot.display().to_string();
-        self.xebec(master, &["cluster", "restore", &name]).await?;
-        self.start_member(master)?;
-        self.await_response(master, START_LIMIT).await?;
-        let join = format!("--join=https://{}:{API_PORT}", self.address(master));
-        for other in (0..self.members.len()).filter(|other| *other != master) {
-            self.xebec(other, &["cluster", "rejoin", &join]).await?;
-            self.start_member(other)?;
-            self.await_response(other, START_LIMIT).await?;
-        }
+        self.recover(master, &["restore", &name]).await?;
+        self.rejoin_all(master).await?;
         Ok(std::fs::remove_file(snapshot)?)
+    }
+
+    /// Runs `xebec cluster ARGUMENTS` on a stopped master, and starts it.
+    pub async fn recover(&mut self, master: usize, arguments: &[&str]) -> Result<()> {
+        self.xebec(master, &[&["cluster"], arguments].concat())
+            .await?;
+        self.start_member(master)?;
+        self.await_response(master, START_LIMIT).await
+    }
+
+    /// Brings a member that is no longer in the cluster back. A witness and an empty machine join as new members.
+    pub async fn rejoin(&mut self, number: usize, master: usize) -> Result<()> {
+        if self.is_witness(number) || !self.members[number].data().exists() {
+            self.wipe(number).await?;
+            self.join(number, master).await?;
+            return self.await_response(number, START_LIMIT).await;
+        }
+        self.members[number].kill().await?;
+        let join = format!("--join=https://{}:{API_PORT}", self.address(master));
+        self.recover(number, &["rejoin", &join]).await
+    }
+
+    pub async fn rejoin_all(&mut self, master: usize) -> Result<()> {
+        for other in (0..self.members.len()).filter(|other| *other != master) {
+            self.rejoin(other, master).await?;
+        }
+        Ok(())
+    }
+
+    pub fn server_token_flag(&self) -> Result<String> {
+        let token = std::fs::read_to_string(self.members[0].data().join("server/token"))?;
+        Ok(format!("--token={}", token.trim()))
+    }
+
+    /// Restores a snapshot under a name and an address that no master has. Returns the host and the process.
+    pub async fn start_copy(&self, snapshot: &Path) -> Result<(usize, Member)> {
+        let (host, program) = (
+            self.agent_host(self.agents.len()),
+            self.program(&self.members[0]),
+        );
+        let mut copy = Member::new(
+            "copy".to_owned(),
+            std::path::absolute(self.folder().join("copy"))?,
+        );
+        std::fs::create_dir_all(&copy.folder)?;
+        let mut restore = self.network.command(host, program);
+        restore.args(["cluster", "restore", &self.server_token_flag()?]);
+        run_async(restore.arg(snapshot).arg("--data-dir").arg(copy.data())).await?;
+        copy.arguments = self.server_arguments(&copy, host);
+        copy.start(self.network.command(host, program), program)?;
+        Ok((host, copy))
     }
 }

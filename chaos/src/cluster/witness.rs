@@ -16,6 +16,12 @@ impl Cluster {
         !self.serving().contains(&number)
     }
 
+    /// Replaces the last member by a witness or by a master.
+    pub async fn replace_last_member(&mut self, by_witness: bool) -> Result<()> {
+        self.setting.witness = by_witness;
+        self.replace_master(self.members.len() - 1).await
+    }
+
     pub(super) async fn set_witness_arguments(
         &mut self,
         number: usize,

@@ -147,7 +147,7 @@ impl Nemesis {
             texts.push(format!("{} {} {targets:?}", strike.kind, strike.target));
             let expected = match cluster.level() {
                 Level::Nodes => symptoms::expect(cluster, strike.kind, &targets).await?,
-                Level::Store | Level::Cluster => None,
+                _ => None,
             };
             let struck = self.strike(cluster, strike, &targets, until, &mut drops);
             struck.await.with_context(|| texts.join(", "))?;
@@ -212,7 +212,7 @@ impl Nemesis {
             Kind::Clock => {
                 let offset = *random.clone().pick(match cluster.level() {
                     Level::Nodes => &LARGE_CLOCK_STEPS,
-                    Level::Store | Level::Cluster => &CLOCK_SECONDS,
+                    _ => &CLOCK_SECONDS,
                 });
                 targets
                     .iter()

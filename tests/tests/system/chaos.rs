@@ -133,3 +133,13 @@ fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
     contains(&printed, "40 losses of power")?;
     contains(&printed, "8 losses of power of a member")
 }
+
+#[test]
+fn procedures_of_the_manual_change_only_what_they_announce() -> Result<()> {
+    let procedures = "--procedures=snapshot,replace-master,test-backup,restore";
+    let flags = ["--level=operations", "--nodes=1", "--seed=1", procedures];
+    contains(
+        &run_chaos("run", &flags)?,
+        "4 procedures kept the hashes equal",
+    )
+}

@@ -1,0 +1,94 @@
+//! `chaos run --level operations`: the manual's procedures in random order, on a cluster that is in use.
+//!
+//! `plan` draws the next procedure, and `perform` types its commands. After each one, `verify` requires that the masters have equal
+//! hashes, that the acknowledged writes of `ledger` exist, and that the `inventory` of settings, objects and volume data has changed
+//! only where the procedure says so. The first violation ends the run, so that the data directories show it.
+
+mod application;
+mod hashes;
+mod inventory;
+mod ledger;
+mod perform;
+mod plan;
+mod verify;
+mod writer;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use serde_json::Value as Json;
+use tokio::time::Instant;
+
+use crate::cluster::{Api, Cluster, Setting};
+use crate::random::Random;
+use inventory::Inventory;
+use ledger::Checkpoint;
+use plan::Plan;
+pub use plan::Procedure;
+use writer::Writer;
+
+const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// After a procedure the cluster is healthy within this. Nodes may take a minute to reconnect after a restore.
+const SETTLE_LIMIT: Duration = Duration::from_secs(120);
+
+/// The cluster, and what its operator knows about it.
+struct Operator {
+    cluster: Cluster,
+    writer: Writer,
+    inventory: Inventory,
+    backup: Option<Backup>,
+    random: Random,
+}
+
+#[derive(Clone)]
+struct Backup {
+    file: PathBuf,
+    writes: Checkpoint,
+}
+
+/// Performs the `given` procedures in their order, or random ones for `length` if none is given.
+pub async fn run(
+    setting: &Setting,
+    given: &[Procedure],
+    length: Duration,
+    seed: u64,
+) -> Result<()> {
+    let cluster = Cluster::start(setting).await?;
+    application::install(&cluster).await?;
+    let inventory = crate::wait::until(SETTLE_LIMIT, async || Inventory::read(&cluster, 0).await);
+    let mut operator = Operator {
+        inventory: inventory.await?,
+        writer: Writer::start(&cluster)?,
+        cluster,
+        backup: None,
+        random: Random::new(seed).fork(1),
+    };
+    let mut plan = Plan::new(seed, given, setting.upgrade_to.is_some());
+    let (start, mut steps) = (Instant::now(), 0);
+    while let Some(procedure) = plan.next(start.elapsed() < length)? {
+        steps += 1;
+        println!("{:5} s {procedure}", start.elapsed().as_secs());
+        let performed = operator.perform(procedure).await;
+        performed.with_context(|| format!("step {steps}, {procedure}, failed"))?;
+        let verified = operator.verify(procedure).await;
+        verified
+            .with_context(|| format!("the cluster is wrong after step {steps}, {procedure}"))?;
+    }
+    let (writes, things) = (operator.writer.acknowledged(), operator.inventory.len());
+    operator.cluster.stop().await?;
+    println!(
+        "{steps} procedures kept the hashes equal, and {things} objects, the volume and {writes} writes as expected"
+    );
+    Ok(())
+}
+
+async fn get(api: &mut Api, path: &str) -> Result<Json> {
+    Ok(serde_json::from_slice(&api.get(path, CALL_LIMIT).await?)?)
+}
+
+async fn list(api: &mut Api, path: &str) -> Result<Vec<Json>> {
+    Ok(serde_json::from_value(
+        get(api, path).await?["items"].take(),
+    )?)
+}

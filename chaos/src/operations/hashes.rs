@@ -1,0 +1,67 @@
+//! The masters' hashes at one revision, as `etcdctl endpoint hashkv` asks for them.
+
+use anyhow::{Context, Result, ensure};
+use hyper::Method;
+use prost::Message;
+use xebec_proto::etcdserverpb::{HashKvRequest, HashKvResponse};
+
+use super::{CALL_LIMIT, SETTLE_LIMIT};
+use crate::bench::store::frame;
+use crate::bench::{Connection, Kubeconfig};
+use crate::cluster::Cluster;
+use crate::wait::until;
+
+const ETCD_PORT: u16 = 2379;
+const FRAME_HEADER_BYTES: usize = 5;
+
+/// Only the question is retried: a difference fails even if a master would repair it.
+pub async fn check(cluster: &Cluster) -> Result<()> {
+    let ask = async || tokio::time::timeout(CALL_LIMIT, comparable(cluster)).await?;
+    let (revision, hashes) = until(SETTLE_LIMIT, ask).await?;
+    let are_equal = hashes.iter().all(|hash| *hash == hashes[0]);
+    ensure!(
+        are_equal,
+        "the masters' hashes differ at revision {revision}: {hashes:?}"
+    );
+    Ok(())
+}
+
+async fn comparable(cluster: &Cluster) -> Result<(i64, Vec<u32>)> {
+    let newest = hash(cluster, 0, 0).await?;
+    let revision = newest.header.context("a header")?.revision;
+    let mut hashes = Vec::new();
+    for master in cluster.serving() {
+        let response = hash(cluster, master, revision).await?;
+        let is_comparable = response.compact_revision == newest.compact_revision;
+        ensure!(
+            is_comparable,
+            "the masters have compacted different revisions"
+        );
+        hashes.push(response.hash);
+    }
+    Ok((revision, hashes))
+}
+
+async fn hash(cluster: &Cluster, master: usize, revision: i64) -> Result<HashKvResponse> {
+    let tls = cluster.members[master].data().join("server/tls/etcd");
+    let read = |file| std::fs::read(tls.join(file));
+    let connection = Connection::open(&Kubeconfig {
+        host: cluster.address(master).to_string(),
+        port: ETCD_PORT,
+        ca_pem: read("server-ca.crt")?,
+        client: Some((read("client.crt")?, read("client.key")?)),
+        token: None,
+    })
+    .await?;
+    let (path, request) = (
+        "/etcdserverpb.Maintenance/HashKV",
+        frame(&HashKvRequest { revision }),
+    );
+    let response = connection
+        .call(Method::POST, path, "application/grpc", request)
+        .await?;
+    let message = response.get(FRAME_HEADER_BYTES..);
+    let message =
+        message.with_context(|| format!("master {master} has no hash of revision {revision}"))?;
+    Ok(HashKvResponse::decode(message)?)
+}

@@ -1,0 +1,103 @@
+//! Which numbered writes must exist, and which a restore must have removed. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, ensure};
+
+/// The writes of one client that sends one at a time.
+#[derive(Clone, Default)]
+pub struct Ledger {
+    /// Whether a write must exist or must not. Nothing is known about the others.
+    exists: BTreeMap<u64, bool>,
+    /// The last write that was sent.
+    last: u64,
+    /// Up to here, an acknowledgement may come from a cluster that has since been replaced.
+    replaced_up_to: u64,
+}
+
+/// A state that the cluster can go back to.
+#[derive(Clone)]
+pub struct Checkpoint {
+    /// The ledger just before the state was saved.
+    pub before: Ledger,
+    /// The last write that was sent when it was complete. None if the state goes on following the cluster.
+    pub last_possible: Option<u64>,
+}
+
+impl Ledger {
+    /// Returns the number of the next write.
+    pub fn send(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub fn acknowledge(&mut self, write: u64) {
+        if write > self.replaced_up_to {
+            self.exists.insert(write, true);
+        }
+    }
+
+    /// The former masters have all stopped. Writes before `first_new` can only have reached them.
+    pub fn go_back(&mut self, to: &Checkpoint, first_new: u64) {
+        self.exists.clone_from(&to.before.exists);
+        let undone = to.last_possible.map_or(first_new, |last| last + 1)..first_new;
+        self.exists.extend(undone.map(|write| (write, false)));
+        self.replaced_up_to = self.last;
+    }
+
+    pub fn check(&self, found: &BTreeSet<u64>) -> Result<()> {
+        let wrong = self
+            .exists
+            .iter()
+            .filter(|(write, exists)| found.contains(write) != **exists);
+        let (undone, lost): (Vec<u64>, Vec<u64>) = wrong
+            .map(|(write, _)| *write)
+            .partition(|write| found.contains(write));
+        ensure!(lost.is_empty(), "acknowledged writes are lost: {lost:?}");
+        ensure!(
+            undone.is_empty(),
+            "writes from after the snapshot survived its restore: {undone:?}"
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_keeps_what_came_before_the_snapshot_and_removes_what_came_after() {
+        let write = |ledger: &mut Ledger| {
+            let number = ledger.send();
+            ledger.acknowledge(number);
+        };
+        let mut ledger = Ledger::default();
+        write(&mut ledger);
+        let before = ledger.clone();
+        write(&mut ledger);
+        let snapshot = Checkpoint {
+            before,
+            last_possible: Some(ledger.last()),
+        };
+        write(&mut ledger);
+        let in_flight = ledger.send();
+        ledger.go_back(&snapshot, in_flight);
+        ledger.acknowledge(in_flight);
+        write(&mut ledger);
+        for (found, is_right) in [
+            (&[1, 5][..], true),
+            (&[1, 2, 4, 5], true),
+            (&[5], false),
+            (&[1], false),
+            (&[1, 3, 5], false),
+        ] {
+            let checked = ledger.check(&found.iter().copied().collect());
+            assert_eq!(checked.is_ok(), is_right, "{found:?}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The commands of each procedure, as the manual gives them for machines without the service.
+
+use anyhow::{Context, Result, ensure};
+
+use super::ledger::Checkpoint;
+use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
+use crate::bench::Kubeconfig;
+use crate::cluster::Api;
+use crate::wait::until;
+
+/// A copy runs beside the cluster for at least so many writes, which is longer than the election of an address takes.
+const WRITES_BESIDE_A_COPY: u64 = 15;
+
+impl Operator {
+    pub(super) async fn perform(&mut self, procedure: Procedure) -> Result<()> {
+        let master = self.random.index(self.cluster.serving().len());
+        let cluster = &mut self.cluster;
+        match procedure {
+            Procedure::ReplaceMaster => {
+                cluster.members[master].kill().await?;
+                self.await_writes(2).await?;
+                self.cluster.replace(master).await
+            }
+            Procedure::Rejoin => {
+                let another = cluster.remove_master(master).await?;
+                cluster.rejoin(master, another).await
+            }
+            Procedure::AddWitness => cluster.replace_last_member(true).await,
+            Procedure::RemoveWitness => cluster.replace_last_member(false).await,
+            Procedure::RotateEncryptionKey => {
+                self.xebec(master, "secrets-encrypt rotate-keys").await
+            }
+            Procedure::RotateCertificates => self.xebec(master, "certificate rotate").await,
+            Procedure::RotateServiceAccountKey => {
+                self.xebec(master, "certificate rotate-service-account-key")
+                    .await?;
+                self.finish(master, "rotate-service-account-key").await
+            }
+            Procedure::RotateCa => self.xebec(master, "certificate rotate-ca").await,
+            Procedure::FinishCa => {
+                cluster.read_kubeconfig()?;
+                self.writer.reload_kubeconfig(cluster)?;
+                self.finish(master, "rotate-ca").await
+            }
+            Procedure::Snapshot => self.snapshot(master).await,
+            Procedure::Restore => self.restore(master).await,
+            Procedure::TestBackup => self.test_backup().await,
+            Procedure::Reset => self.reset(master).await,
+            Procedure::RecoverFromWitness => self.recover_from_witness(master).await,
+            Procedure::Upgrade => self.restart_all(true).await,
+            Procedure::RollBack => self.restart_all(false).await,
+        }
+    }
+
+    async fn xebec(&self, master: usize, line: &str) -> Result<()> {
+        let arguments: Vec<_> = line.split(' ').collect();
+        self.cluster.xebec(master, &arguments).await.map(drop)
+    }
+
+    /// The command is rejected until all masters have applied the first step.
+    async fn finish(&self, master: usize, rotation: &str) -> Result<()> {
+        let line = format!("certificate {rotation} --finish");
+        until(SETTLE_LIMIT, async || self.xebec(master, &line).await).await
+    }
+
+    async fn snapshot(&mut self, master: usize) -> Result<()> {
+        let before = self.writer.ledger().clone();
+        let file = self.cluster.save_snapshot(master).await?;
+        let last_possible = Some(self.writer.ledger().last());
+        let writes = Checkpoint {
+            before,
+            last_possible,
+        };
+        self.backup = Some(Backup { file, writes });
+        Ok(())
+    }
+
+    async fn restore(&mut self, master: usize) -> Result<()> {
+        let backup = self.backup.clone().context("no snapshot")?;
+        let (cluster, file) = (&mut self.cluster, backup.file.display().to_string());
+        cluster.members[master].stop(SETTLE_LIMIT).await?;
+        let first_new = self.writer.ledger().last();
+        cluster.recover(master, &["restore", &file]).await?;
+        for other in cluster.serving().filter(|other| *other != master) {
+            let stopped = tokio::time::timeout(SETTLE_LIMIT, cluster.members[other].ended()).await;
+            stopped.context("a former master keeps running beside the restored one")??;
+        }
+        self.writer.ledger().go_back(&backup.writes, first_new);
+        cluster.rejoin_all(master).await
+    }
+
+    async fn reset(&mut self, master: usize) -> Result<()> {
+        self.lose_all_members().await?;
+        self.cluster.recover(master, &["reset"]).await?;
+        self.cluster.rejoin_all(master).await
+    }
+
+    async fn recover_from_witness(&mut self, master: usize) -> Result<()> {
+        let token = self.cluster.server_token_flag()?;
+        self.lose_all_members().await?;
+        let cluster = &mut self.cluster;
+        for lost in cluster.serving() {
+            cluster.wipe(lost).await?;
+        }
+        let witness = cluster.members[cluster.serving().end]
+            .data()
+            .join("witness");
+        let witness = witness.display().to_string();
+        cluster.set_master_arguments(master, None);
+        cluster
+            .recover(master, &["restore", &witness, &token])
+            .await?;
+        cluster.rejoin_all(master).await
+    }
+
+    /// The last writes may be missing on the member that the cluster is recovered from.
+    async fn lose_all_members(&mut self) -> Result<()> {
+        let before = self.writer.ledger().clone();
+        self.await_writes(5).await?;
+        for member in &mut self.cluster.members {
+            member.kill().await?;
+        }
+        let replicated = Checkpoint {
+            before,
+            last_possible: None,
+        };
+        self.writer.ledger().go_back(&replicated, 0);
+        Ok(())
+    }
+
+    async fn test_backup(&mut self) -> Result<()> {
+        let backup = self.backup.clone().context("no snapshot")?;
+        let (host, mut copy) = self.cluster.start_copy(&backup.file).await?;
+        let stored = until(SETTLE_LIMIT, async || {
+            let mut kubeconfig = Kubeconfig::read(&copy.data().join("server/admin.kubeconfig"))?;
+            kubeconfig.host = self.cluster.address(host).to_string();
+            writer::stored(&mut Api::new(kubeconfig)).await
+        });
+        backup
+            .writes
+            .before
+            .check(&stored.await?)
+            .context("in the copy")?;
+        self.await_writes(WRITES_BESIDE_A_COPY).await?;
+        let network = &self.cluster.network;
+        let addresses = network.ip(host, "-brief address")?;
+        let holds_address = addresses.contains(&format!("{}/", network.api_vip()));
+        ensure!(
+            !holds_address,
+            "the copy holds the cluster's address:\n{addresses}"
+        );
+        self.verify(Procedure::TestBackup).await?;
+        copy.stop(SETTLE_LIMIT).await?;
+        Ok(std::fs::remove_dir_all(copy.data())?)
+    }
+
+    /// Masters go first in an upgrade, and nodes in a rollback.
+    async fn restart_all(&mut self, newer: bool) -> Result<()> {
+        let hosts = self.cluster.agent_host(self.cluster.agents.len());
+        for step in 0..hosts {
+            let host = if newer { step } else { hosts - 1 - step };
+            self.cluster.restart(host, newer, SETTLE_LIMIT).await?;
+        }
+        Ok(())
+    }
+}

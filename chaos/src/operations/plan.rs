@@ -1,0 +1,163 @@
+//! The procedures of the manual, and which of them may come next. Pure.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+
+use crate::random::Random;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Procedure {
+    /// A master is lost, and an empty machine joins under its name, without the cluster's flags.
+    ReplaceMaster,
+    /// A master is removed, and joins again with its old data directory.
+    Rejoin,
+    /// A witness takes the place of the third master.
+    AddWitness,
+    /// A master takes the place of the witness.
+    RemoveWitness,
+    RotateEncryptionKey,
+    RotateCertificates,
+    RotateServiceAccountKey,
+    /// The first step of a change of the CA.
+    RotateCa,
+    /// Its last step.
+    FinishCa,
+    Snapshot,
+    /// One master restores the last snapshot while the others run, and they rejoin.
+    Restore,
+    /// The last snapshot is started on another machine, beside the cluster.
+    TestBackup,
+    /// The majority is lost, and the last master becomes the cluster.
+    Reset,
+    /// Both masters are lost with their disks.
+    RecoverFromWitness,
+    /// All machines restart in turn, with the program of --upgrade-to if there is one.
+    Upgrade,
+    /// All machines go back to --program.
+    RollBack,
+}
+
+impl fmt::Display for Procedure {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+/// What decides whether a procedure is possible.
+#[derive(Debug, Default)]
+struct State {
+    has_two_versions: bool,
+    runs_older_version: bool,
+    has_witness: bool,
+    has_snapshot: bool,
+    has_two_cas: bool,
+}
+
+impl State {
+    fn allows(&self, procedure: Procedure) -> bool {
+        match procedure {
+            Procedure::Upgrade | Procedure::Snapshot | Procedure::RotateEncryptionKey => true,
+            // The run tests the newer version's procedures. The older one only leaves data for it.
+            _ if self.runs_older_version => false,
+            Procedure::RollBack => self.has_two_versions,
+            Procedure::AddWitness => !self.has_witness,
+            Procedure::RemoveWitness | Procedure::RecoverFromWitness => self.has_witness,
+            Procedure::Restore | Procedure::TestBackup => self.has_snapshot,
+            Procedure::RotateCa => !self.has_two_cas,
+            Procedure::FinishCa => self.has_two_cas,
+            _ => true,
+        }
+    }
+
+    fn apply(&mut self, procedure: Procedure) {
+        match procedure {
+            Procedure::Upgrade => self.runs_older_version = false,
+            Procedure::RollBack => self.runs_older_version = true,
+            Procedure::AddWitness => self.has_witness = true,
+            Procedure::RemoveWitness => self.has_witness = false,
+            Procedure::Snapshot => self.has_snapshot = true,
+            Procedure::RotateCa => self.has_two_cas = true,
+            Procedure::FinishCa => self.has_two_cas = false,
+            _ => {}
+        }
+    }
+}
+
+pub struct Plan {
+    state: State,
+    given: Option<VecDeque<Procedure>>,
+    /// Drawn without replacement, so that a short run also has most procedures.
+    deck: Vec<Procedure>,
+    random: Random,
+}
+
+impl Plan {
+    pub fn new(seed: u64, given: &[Procedure], has_two_versions: bool) -> Self {
+        Self {
+            state: State {
+                has_two_versions,
+                runs_older_version: has_two_versions,
+                ..State::default()
+            },
+            given: (!given.is_empty()).then(|| given.iter().copied().collect()),
+            deck: Vec::new(),
+            random: Random::new(seed),
+        }
+    }
+
+    pub fn next(&mut self, time_is_left: bool) -> Result<Option<Procedure>> {
+        let next = match &mut self.given {
+            Some(given) => given.pop_front(),
+            None => time_is_left.then(|| self.draw()),
+        };
+        if let Some(next) = next {
+            let state = &mut self.state;
+            ensure!(
+                state.allows(next),
+                "--procedures: {next} is impossible in {state:?}"
+            );
+            state.apply(next);
+        }
+        Ok(next)
+    }
+
+    fn draw(&mut self) -> Procedure {
+        loop {
+            if let Some(at) = self.deck.iter().position(|one| self.state.allows(*one)) {
+                return self.deck.remove(at);
+            }
+            let mut drawn = Procedure::value_variants().to_vec();
+            drawn.retain(|one| !self.deck.contains(one));
+            self.random.shuffle(&mut drawn);
+            self.deck.append(&mut drawn);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_seed_soon_draws_every_procedure() {
+        for seed in 0..200 {
+            let mut plan = Plan::new(seed, &[], true);
+            let drawn: Vec<_> = (0..48).flat_map(|_| plan.next(true).unwrap()).collect();
+            for procedure in Procedure::value_variants() {
+                assert!(drawn.contains(procedure), "seed {seed} lacks {procedure}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_given_order_must_be_possible() {
+        assert!(
+            Plan::new(0, &[Procedure::Restore], false)
+                .next(true)
+                .is_err()
+        );
+    }
+}

@@ -1,0 +1,48 @@
+//! What must hold after every procedure.
+
+use anyhow::{Context, Result, ensure};
+
+use super::inventory::Inventory;
+use super::{Operator, Procedure, SETTLE_LIMIT, application, hashes, writer};
+use crate::wait::until;
+
+impl Operator {
+    pub(super) async fn verify(&mut self, procedure: Procedure) -> Result<()> {
+        self.cluster.await_voters().await?;
+        self.await_writes(2).await?;
+        let cluster = &self.cluster;
+        hashes::check(cluster).await?;
+        application::run_job(cluster).await?;
+        for master in cluster.serving() {
+            let (name, mut api) = (&cluster.members[master].name, cluster.api(master)?);
+            let expected = self.writer.ledger().clone();
+            let stored = until(SETTLE_LIMIT, async || writer::stored(&mut api).await).await?;
+            expected
+                .check(&stored)
+                .with_context(|| format!("at {name}"))?;
+            let unchanged = until(SETTLE_LIMIT, async || {
+                let after = Inventory::read(cluster, master).await?;
+                self.inventory.check(&after, procedure).map(|()| after)
+            });
+            self.inventory = unchanged.await.with_context(|| format!("at {name}"))?;
+        }
+        application::install(cluster).await?;
+        // It also fails if a master has repaired itself, for which no procedure gives a reason.
+        until(SETTLE_LIMIT, async || cluster.xebec(0, &["status"]).await)
+            .await
+            .map(drop)
+    }
+
+    /// Waits until so many more writes are acknowledged at the masters' address.
+    pub(super) async fn await_writes(&self, count: u64) -> Result<()> {
+        let wanted = self.writer.acknowledged() + count;
+        until(SETTLE_LIMIT, async || {
+            ensure!(
+                self.writer.acknowledged() >= wanted,
+                "no write succeeds at the address of --api-vip"
+            );
+            Ok(())
+        })
+        .await
+    }
+}
