@@ -16,3 +16,4 @@ cargo machete
 echo "==> cargo deny"
 cargo_tool deny
 cargo deny check licenses bans sources
+scripts/lint-scripts.sh

@@ -10,7 +10,6 @@ packages=()
 command -v curl >/dev/null || packages+=(curl)
 command -v openssl >/dev/null || packages+=(openssl)
 command -v iptables-restore >/dev/null || packages+=(iptables)
-command -v python3 >/dev/null || packages+=(python3)
 command -v pgrep >/dev/null || packages+=(procps)
 command -v chromium-headless-shell >/dev/null || packages+=(chromium-headless-shell)
 command -v xz >/dev/null || packages+=(xz-utils)
@@ -18,7 +17,6 @@ command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)
 [ -e $DEBIAN_KEYS ] || packages+=(debian-archive-keyring)
 # A container that runs the tests may lack what ext4 needs to grow in use.
 command -v mkfs.xfs >/dev/null || packages+=(xfsprogs)
-python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
 if [ "${#packages[@]}" -gt 0 ]; then
     echo "==> Installing ${packages[*]}"
     apt-get update -q >/dev/null

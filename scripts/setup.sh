@@ -27,6 +27,9 @@ need e2fsprogs has mkfs.ext4
 need xfsprogs has mkfs.xfs
 need ca-certificates test -d /etc/ssl/certs
 need curl has curl
+# For the linters of scripts.
+need shellcheck has shellcheck
+need python3-pip python3 -m pip --version
 
 if [ "${#missing[@]}" -gt 0 ]; then
     install="apt-get install -y --no-install-recommends ${missing[*]}"
