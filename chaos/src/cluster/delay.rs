@@ -71,7 +71,7 @@ impl DelayedLink {
         let (round_trip, current) = watch::channel(round_trip);
         let stop = CancellationToken::new();
         let relay = stop.clone().run_until_cancelled_owned(async move {
-            let (a, b) = (AsyncFd::new(a)?, AsyncFd::new(b)?);
+            let (a, b) = (register(a)?, register(b)?);
             tokio::try_join!(forward(&a, &b, &current), forward(&b, &a, &current))
         });
         // The run's own thread blocks on commands, which would add to the delay.
@@ -96,6 +96,12 @@ impl Drop for DelayedLink {
         self.stop.cancel();
         drop(self.thread.take().map(JoinHandle::join));
     }
+}
+
+#[expect(unsafe_code, reason = "tokio has no safe way to poll a device")]
+fn register(device: File) -> std::io::Result<AsyncFd<File>> {
+    // SAFETY: a `File` keeps its descriptor open, and nothing here replaces it.
+    Ok(unsafe { AsyncFd::register(device) }?)
 }
 
 async fn forward(

@@ -15,6 +15,10 @@ impl Operator {
         application::run_job(cluster).await?;
         for master in cluster.serving() {
             let (name, mut api) = (&cluster.members[master].name, cluster.api(master)?);
+            let set_aside = cluster.members[master]
+                .data()
+                .join("server/store/lost+found");
+            ensure!(!set_aside.exists(), "{name} had to repair its data");
             let expected = self.writer.ledger().clone();
             let stored = until(SETTLE_LIMIT, async || writer::stored(&mut api).await).await?;
             expected
@@ -27,7 +31,6 @@ impl Operator {
             self.inventory = unchanged.await.with_context(|| format!("at {name}"))?;
         }
         application::install(cluster).await?;
-        // It also fails if a master has repaired itself, for which no procedure gives a reason.
         until(SETTLE_LIMIT, async || cluster.xebec(0, &["status"]).await)
             .await
             .map(drop)
