@@ -35,6 +35,7 @@ pub mod ui;
 pub mod upgrade;
 pub mod witness;
 
+pub use masters::data_dir::DATA_DIR;
 pub use parse::{parse, parse_flags, subcommand};
 
 use std::net::IpAddr;
@@ -42,9 +43,6 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use control_plane::{ControllerList, SchedulerConfiguration};
-
-/// Where all state lives unless `--data-dir` says otherwise.
-pub const DATA_DIR: &str = "/var/lib/xebec";
 
 /// Kubernetes in one binary: datastore, API server, scheduler, controllers and node agent.
 #[derive(Parser, Debug)]

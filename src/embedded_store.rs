@@ -15,9 +15,7 @@ use bytes::Bytes;
 use raft_store as store;
 use tokio::sync::watch;
 
-use crate::masters;
 use essential::is_essential;
-pub use essential::is_terminating;
 
 /// A member of the embedded store as the control plane's datastore.
 pub struct EmbeddedStore {

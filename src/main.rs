@@ -1,26 +1,23 @@
 //! The `xebec` binary: parses flags, connects the parts, starts and stops the process. No rule of the domain is here.
 
 mod allocator;
-mod backups;
 mod cli;
 mod commands;
 mod config_file;
-mod data_dir;
 mod data_disk;
 mod embedded_store;
 mod health_socket;
-mod join_token;
 mod logging;
 mod machine;
-mod masters;
 mod pem_file;
 mod poll;
 mod process;
 mod service;
 mod static_pods;
-mod version;
 
 use std::process::ExitCode;
+
+use ::masters::{self, backups, data_dir, join_token, version};
 
 fn main() -> ExitCode {
     // Pages of 2 MB would be resident as a whole for the few kilobytes that are used of many. Not vital.

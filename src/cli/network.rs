@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use cluster_settings::{Values, joined};
+use cluster_settings::{ClusterSettings, Values, joined};
+use masters::settings;
 
 use super::{AgentArgs, Component, ServerArgs, host_name};
 use crate::machine::{self, Search};
-use crate::masters::settings;
 
 /// Flags of `xebec server` that hold for the whole cluster.
 #[derive(Args, Debug, Clone)]
@@ -65,9 +65,35 @@ impl AgentArgs {
 }
 
 impl ServerArgs {
+    /// What these flags say about joining and about the cluster's settings.
+    pub fn master_options(&self) -> masters::Options {
+        let given = [
+            ("node-ip", &self.node_ip),
+            ("node-external-ip", &self.agent.node_external_ip),
+        ];
+        let node_addresses = given.into_iter().flat_map(|(flag, addresses)| {
+            let all = addresses.iter().flat_map(|addresses| &addresses.0);
+            all.map(move |address| (flag, *address))
+        });
+        masters::Options {
+            data_dir: self.data_dir.clone(),
+            join: self.join.clone(),
+            token: self.token.clone(),
+            disable_agent: self.disable_agent,
+            settings: self.settings(),
+            suggests_ipv6: self.suggests_ipv6(),
+            node_addresses: node_addresses.collect(),
+        }
+    }
+
+    /// The cluster's settings as far as this machine knows them. Refuses flags that contradict them.
+    pub fn expected_settings(&self) -> anyhow::Result<ClusterSettings> {
+        settings::expected(&self.master_options())
+    }
+
     /// Where the advertise address is looked for: in the cluster's primary family.
     pub fn address_search(&self) -> Search {
-        let settings = settings::expected(self);
+        let settings = self.expected_settings();
         Search {
             is_ipv6: settings.is_ok_and(|settings| settings.prefers_ipv6()),
             interface: self.agent.network_interface.clone(),
@@ -145,5 +171,44 @@ impl std::str::FromStr for Addresses {
             Some(address) => anyhow::bail!("other machines cannot reach a node at {address}"),
             None => Ok(Self(all)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        server: ServerArgs,
+    }
+
+    #[test]
+    fn flags_choose_at_the_first_start_and_must_agree_later() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = format!("--data-dir={}", directory.path().display());
+        let start = |flags: &[&str]| {
+            Flags::parse_from([&["server", &data_dir], flags].concat())
+                .server
+                .expected_settings()
+        };
+        assert!(!start(&[]).unwrap().prefers_ipv6());
+        assert!(start(&["--node-ip=fd01::1"]).unwrap().prefers_ipv6());
+        let chosen = start(&["--cluster-cidr=10.9.0.0/16", "--disable=coredns"]).unwrap();
+        assert_eq!(chosen.cluster_cidrs[0].to_string(), "10.9.0.0/16");
+        assert!(!chosen.dns && chosen.service_lb);
+        settings::save(&chosen, &directory.path().join("server")).unwrap();
+        assert_eq!(start(&[]).unwrap(), chosen);
+        assert_eq!(start(&["--cluster-cidr=10.9.0.0/16"]).unwrap(), chosen);
+        let error = start(&["--cluster-dns=10.43.0.11"])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with("--cluster-dns: the cluster has 10.43.0.10"),
+            "{error}"
+        );
     }
 }

@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use masters::backups::{Bucket, BucketOptions};
+
+use crate::pem_file;
 
 #[derive(Args, Debug, Clone)]
 pub struct S3Args {
@@ -82,6 +85,30 @@ pub enum BucketLookup {
 }
 
 impl S3Args {
+    /// Checks the flags, and sends nothing.
+    pub fn bucket(&self) -> anyhow::Result<Bucket> {
+        let flags = self.clone();
+        let read_ca = |file: PathBuf| pem_file::authorities(("etcd-s3-endpoint-ca", &file));
+        Bucket::new(&BucketOptions {
+            endpoint: flags.etcd_s3_endpoint,
+            skip_ssl_verify: flags.etcd_s3_skip_ssl_verify,
+            insecure: flags.etcd_s3_insecure,
+            access_key: flags.etcd_s3_access_key,
+            secret_key: flags.etcd_s3_secret_key,
+            session_token: flags.etcd_s3_session_token,
+            bucket: flags.etcd_s3_bucket,
+            region: flags.etcd_s3_region,
+            folder: flags.etcd_s3_folder,
+            proxy: flags.etcd_s3_proxy,
+            timeout: flags.etcd_s3_timeout,
+            endpoint_ca: flags.etcd_s3_endpoint_ca.map(read_ca).transpose()?,
+            lookup_by_dns: match flags.etcd_s3_bucket_lookup_type {
+                BucketLookup::Auto => None,
+                lookup => Some(lookup == BucketLookup::Dns),
+            },
+        })
+    }
+
     /// Whether any flag says where snapshots are.
     pub fn names_storage(&self) -> bool {
         [

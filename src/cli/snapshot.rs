@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use control_plane::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use masters::backups::{Bucket, ScheduleOptions};
 
 use super::s3::S3Args;
 
@@ -29,6 +30,32 @@ pub struct ScheduleArgs {
     /// Number of scheduled snapshots that each master keeps in the bucket; 0 keeps all [default: --etcd-snapshot-retention].
     #[arg(long, value_name = "NUMBER")]
     pub etcd_s3_retention: Option<usize>,
+}
+
+impl ScheduleArgs {
+    /// The bucket of scheduled snapshots, if they are uploaded.
+    pub fn bucket(&self) -> anyhow::Result<Option<Bucket>> {
+        let is_on = self.s3.etcd_s3 && !self.etcd_disable_snapshots;
+        if self.s3.is_given() && !is_on {
+            tracing::warn!(
+                "no snapshot is uploaded: that needs --etcd-s3, and no --etcd-disable-snapshots"
+            );
+        }
+        is_on.then(|| self.s3.bucket()).transpose()
+    }
+
+    pub fn options(&self, bucket: Option<Bucket>) -> ScheduleOptions {
+        ScheduleOptions {
+            is_enabled: !self.etcd_disable_snapshots,
+            schedule: self.etcd_snapshot_schedule_cron.clone(),
+            directory: self.etcd_snapshot_dir.clone(),
+            retention: self.etcd_snapshot_retention,
+            bucket,
+            bucket_retention: self
+                .etcd_s3_retention
+                .unwrap_or(self.etcd_snapshot_retention),
+        }
+    }
 }
 
 fn schedule(text: &str) -> anyhow::Result<Schedule> {

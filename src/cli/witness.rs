@@ -37,6 +37,16 @@ pub struct WitnessArgs {
 }
 
 impl WitnessArgs {
+    pub fn options(&self) -> masters::witness::Options {
+        masters::witness::Options {
+            join: self.join.clone(),
+            token: self.token.clone(),
+            node_name: self.node_name.clone(),
+            advertise_address: self.advertise_address,
+            store_peer_port: self.store_peer_port,
+        }
+    }
+
     /// Where the advertise address is looked for: in the master's family.
     pub fn address_search(&self) -> Search {
         Search {

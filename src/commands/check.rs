@@ -82,7 +82,7 @@ fn address(role: &Role) -> Vec<PreflightFailure> {
         Role::Witness(args) => ("--advertise-address", args.advertise_address.is_some()),
     };
     if let Role::Server(args) = role
-        && let Err(error) = crate::masters::settings::expected(args)
+        && let Err(error) = args.expected_settings()
     {
         return vec![PreflightFailure::fatal(
             format!("{error:#}"),

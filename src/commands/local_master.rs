@@ -56,7 +56,7 @@ impl LocalMaster {
         let installed = self.installed.as_ref().map(|args| &args.snapshots.s3);
         let installed = installed.filter(|s3| s3.etcd_s3 && !given.names_storage());
         let args = installed.or(given.is_given().then_some(given));
-        args.map(Bucket::new).transpose()
+        args.map(S3Args::bucket).transpose()
     }
 
     /// Whether [`Self::while_stopped`] stops and starts it.

@@ -83,7 +83,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     if args.cluster_reset {
         return masters::reset(&server).await;
     }
-    settings::expected(&args)?;
+    args.expected_settings()?;
     args.inflight.check()?;
     let advertise_address = tokio::select! {
         address = address::wait(&args, &health) => address,
@@ -100,7 +100,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         health,
         node_health,
         fenced: masters::Fenced::default(),
-        bucket: backups::bucket(&args.snapshots)?,
+        bucket: args.snapshots.bucket()?,
         security: Security::load(&args)?,
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
@@ -197,9 +197,10 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
         fenced: &identified.fenced,
     };
     masters::complete_take_over(server)?;
-    let bootstrap = masters::begin(args, server, &member).await?;
-    let settings = settings::expected(args)?;
-    settings::check_address(args, &settings, identified.advertise_address)?;
+    let options = args.master_options();
+    let bootstrap = masters::begin(&options, server, &member).await?;
+    let settings = settings::expected(&options)?;
+    settings::check_address(&options, &settings, identified.advertise_address)?;
     let expected = watch::channel(settings.clone()).1;
     let pki = control_plane::certificates(&control_plane_config(args, identified, &expected, 0))?;
     let tls = pki.store_tls()?;
@@ -254,19 +255,26 @@ async fn start(
     await_quorum(&store, health).await;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
-    let settings = settings::decide(&store, args, name, opened.settings, &versions).await?;
+    let settings = settings::decide(
+        &store,
+        &args.master_options(),
+        name,
+        opened.settings,
+        &versions,
+    )
+    .await?;
     let settings = follow_settings(&store, server, settings, health, lifetime);
     let living = masters::watch_heartbeats(store.clone(), health);
     let node_shutdown = node::Shutdown::on_master(living.clone());
-    let bucket = identified.bucket.clone();
-    let (snapshots, saving) =
-        backups::schedule(&args.snapshots, bucket, &store, server, name, health).unzip();
+    let schedule = args.snapshots.options(identified.bucket.clone());
+    let security = identified.security.clone();
+    let (snapshots, saving) = backups::schedule(schedule, &store, server, name, health).unzip();
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),
         snapshots,
         pki: pki.clone(),
-        security: identified.security.clone(),
+        fingerprints: Box::new(move || security.fingerprints()),
         store: store.clone(),
         server: server.to_owned(),
     };

@@ -1,6 +1,7 @@
 //! `xebec witness`: a member of the masters' store, and nothing else.
 
 use std::future::pending;
+use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use health::{Check, Health};
@@ -43,7 +44,8 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
         let disk = DataDisk::new(Service::WITNESS, args.config.as_deref(), &args.data_dir);
         disk.wait(&health).await;
         let used = data_dir::open(&args.data_dir, "witness")?;
-        let joined = Joined::begin(args, name, &folder, &health).await?;
+        let address = async |given| await_address(args, given, &health).await;
+        let joined = Joined::begin(&args.options(), name, &folder, address).await?;
         let store = joined.open(&folder).await?;
         disk.record();
         anyhow::Ok((used, joined.name, store))
@@ -67,6 +69,15 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
     let outcome = vote.await;
     store.shutdown().await;
     outcome
+}
+
+async fn await_address(args: &WitnessArgs, given: Option<IpAddr>, health: &Health) -> IpAddr {
+    let address = match given {
+        Some(address) => address,
+        None => machine::wait_for_address(&args.address_search(), health).await,
+    };
+    machine::wait_until_assigned(address, "--advertise-address", health).await;
+    address
 }
 
 /// Reports readiness once it votes and has caught up. Returns only if the masters' version is too far from its own.

@@ -2,6 +2,7 @@
 //! belong to a master's start. Pure.
 
 use api_server::{Compare, Op, Txn};
+use masters::is_terminating;
 
 /// Keys that may be created and updated.
 const WRITABLE: [&str; 10] = [
@@ -47,12 +48,6 @@ pub fn is_essential(txn: &Txn) -> bool {
         matches!(compare, Compare::ModRevision { key: compared, revision: 1.. } if compared == key)
     });
     among(&WRITABLE) || is_update && (among(&UPDATABLE) || is_terminating(value))
-}
-
-/// Whether a stored object is being deleted.
-pub fn is_terminating(object: &[u8]) -> bool {
-    const FIELD: &[u8] = br#""deletionTimestamp":""#;
-    object.windows(FIELD.len()).any(|bytes| bytes == FIELD)
 }
 
 #[cfg(test)]

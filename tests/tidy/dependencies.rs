@@ -44,6 +44,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         &["api-server", "scheduler"],
         "they are clients of the API",
     ),
+    ("masters", &["clap"], "the binary reads the command line"),
     ("lib/cluster-settings", IO, "it is pure"),
     ("lib/component-helpers", IO, "it is pure"),
     ("lib/corev1-helpers", IO, "it is pure"),

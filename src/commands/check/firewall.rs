@@ -55,7 +55,7 @@ pub fn check(role: &Role) -> Vec<PreflightFailure> {
 /// A node knows none before it has joined.
 fn known_settings(role: &Role) -> Option<ClusterSettings> {
     match role {
-        Role::Server(args) => crate::masters::settings::expected(args).ok(),
+        Role::Server(args) => args.expected_settings().ok(),
         Role::Agent(args) => node::saved_settings(&args.data_dir.join("agent")),
         Role::Witness(_) => None,
     }

@@ -9,6 +9,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::version::{self, Version};
 
+/// Where all state lives unless `--data-dir` says otherwise.
+pub const DATA_DIR: &str = "/var/lib/xebec";
 /// The directories that Xebec makes in a data directory.
 const PARTS: [&str; 3] = ["server", "agent", "witness"];
 /// What only k3s keeps in its data directory, whose parts have the same names.

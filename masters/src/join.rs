@@ -17,7 +17,7 @@ use super::bundle::{Bundle, knows_ca};
 use super::join_client::{MASTER, ask};
 use super::member::{Member, peer_url};
 use super::{encryption, rejoin, reset, staging, stored_keys};
-use crate::cli::ServerArgs;
+use crate::Options;
 use crate::join_token::JoinToken;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
@@ -53,13 +53,13 @@ pub struct Joined {
 }
 
 /// Finds out how this server begins, joins if it is to, and returns how its member does.
-pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Result<Bootstrap> {
+pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Result<Bootstrap> {
     staging::finish(server)?;
-    if let Some(joined) = rejoin::carry_out(args, server, member).await? {
+    if let Some(joined) = rejoin::carry_out(options, server, member).await? {
         return Ok(joined.bootstrap());
     }
     // A variable of the environment may be there and hold nothing.
-    let token = args.token.as_deref().filter(|token| !token.is_empty());
+    let token = options.token.as_deref().filter(|token| !token.is_empty());
     let token = token.map(str::parse::<JoinToken>);
     let token = token.transpose().context("--token")?;
     if let Some(token) = &token {
@@ -70,7 +70,7 @@ pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Res
     let has_store = server.join("store/store.json").exists();
     let has_keys = server.join("tls/ca.crt").exists();
     let joined = Joined::read(server)?;
-    match (has_store, &args.join, joined) {
+    match (has_store, &options.join, joined) {
         (true, _, _) if !has_keys => {
             let token = token.with_context(|| {
                 format!(
@@ -91,7 +91,9 @@ pub async fn begin(args: &ServerArgs, server: &Path, member: &Member<'_>) -> Res
             let token = token.context(
                 "--join needs --token: create one with `xebec token create --role server` on a master",
             )?;
-            Ok(join(args, first, &token, server, member).await?.bootstrap())
+            Ok(join(options, first, &token, server, member)
+                .await?
+                .bootstrap())
         }
         (false, None, Some(joined)) if joined.complete => Ok(joined.bootstrap()),
         (false, None, Some(_)) => bail!(
@@ -158,7 +160,7 @@ fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
 
 /// Joins at the master `first`, and writes the cluster's files into `server`.
 pub async fn join(
-    args: &ServerArgs,
+    options: &Options,
     first: &str,
     token: &JoinToken,
     server: &Path,
@@ -172,9 +174,10 @@ pub async fn join(
     let request = JoinRequest {
         name: member.name.to_owned(),
         peer_url: peer_url(member.advertise_address, member.peer_port),
-        settings: args.settings(),
+        settings: options.settings.clone(),
     };
-    let node_key = (!args.disable_agent).then(|| node::NodeKey::open(&args.data_dir.join("agent")));
+    let node_key =
+        (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());
     let response: JoinResponse = ask(&MASTER, first, token, &request, node_key).await?;
     let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;

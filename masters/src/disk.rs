@@ -9,8 +9,6 @@ use raft_store::{Alarm, AlarmKind, DiskStatus, EventKind, KeyRange, Member, Stor
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::embedded_store::is_terminating;
-
 const PERIOD: Duration = Duration::from_secs(1);
 /// A disk that was not measured for this long does not respond.
 const STALE_AFTER: Duration = Duration::from_secs(8);
@@ -159,6 +157,12 @@ async fn share_while_pods_terminate(store: &Store) -> Option<()> {
             store.share_reserve(SHARE_RESERVE_FOR);
         }
     }
+}
+
+/// Whether a stored object is being deleted.
+pub fn is_terminating(object: &[u8]) -> bool {
+    const FIELD: &[u8] = br#""deletionTimestamp":""#;
+    object.windows(FIELD.len()).any(|bytes| bytes == FIELD)
 }
 
 #[cfg(test)]

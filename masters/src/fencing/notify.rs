@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::notice::{Key, Notice};
 use super::{Response, peer_port};
-use crate::masters::member::peer_tls;
-use crate::masters::reset::record::{self, Record};
+use crate::member::peer_tls;
+use crate::reset::record::{self, Record};
 
 /// Short, since two former masters that come back together accept writes until they are notified.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -1,22 +1,22 @@
 //! How a witness joins, and opens its member of the store. A join that was interrupted is repeated whole.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use atomic_file::write_private;
-use health::Health;
+
 use pki::WitnessKey;
 use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store};
 use serde::{Deserialize, Serialize};
 
 use super::certificate;
-use crate::cli::witness::WitnessArgs;
+
 use crate::join_token::JoinToken;
-use crate::machine;
-use crate::masters::join_client::{WITNESS, ask};
-use crate::masters::member::peer_url;
+
+use crate::join_client::{WITNESS, ask};
+use crate::member::peer_url;
 
 /// The fix for a witness whose data is of no use any more.
 pub const JOIN_AGAIN: &str = "replace this witness: `xebec member remove` it if it is listed, delete DATA_DIR/witness, and join with a new token";
@@ -25,6 +25,15 @@ const FILE: &str = "joined.json";
 /// Nobody reads or watches here.
 const BLOCK_CACHE_BYTES: usize = 1 << 20;
 const WATCH_RING_BYTES: usize = 64 << 10;
+
+/// The flags of a witness.
+pub struct Options {
+    pub join: Option<String>,
+    pub token: Option<String>,
+    pub node_name: Option<String>,
+    pub advertise_address: Option<IpAddr>,
+    pub store_peer_port: u16,
+}
 
 #[derive(Serialize, Deserialize)]
 pub struct JoinRequest {
@@ -52,25 +61,30 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Joins, unless `folder` shows that it has.
+    /// Joins, unless `folder` shows that it has. `await_address` waits until the machine has the given address, or finds one.
     pub async fn begin(
-        args: &WitnessArgs,
+        options: &Options,
         name: String,
         folder: &Path,
-        health: &Health,
+        await_address: impl AsyncFn(Option<IpAddr>) -> IpAddr,
     ) -> Result<Self> {
-        let token = args.token.as_deref().filter(|token| !token.is_empty());
+        let token = options.token.as_deref().filter(|token| !token.is_empty());
         let has_store = folder.join("store/store.json").exists();
         if let Some(joined) = Self::read(folder)?.filter(|_| has_store || token.is_none()) {
-            joined.check_flags(args)?;
-            machine::wait_until_assigned(joined.address.ip(), "--advertise-address", health).await;
+            joined.check_flags(options)?;
+            await_address(Some(joined.address.ip())).await;
             return Ok(joined);
         }
-        let (master, token) = args.join.as_deref().zip(token).context(
+        let (master, token) = options.join.as_deref().zip(token).context(
             "a new witness needs --join https://MASTER:6443 and --token: create one with `xebec token create --role witness` on a master",
         )?;
         let token: JoinToken = token.parse().context("--token")?;
-        let (address, key) = (usable_address(args, health).await?, WitnessKey::generate()?);
+        let address = await_address(options.advertise_address).await;
+        let address = SocketAddr::new(address, options.store_peer_port);
+        // The port is tried before the cluster counts on it.
+        std::net::TcpListener::bind(address)
+            .with_context(|| format!("--store-peer-port: cannot listen on {address}"))?;
+        let key = WitnessKey::generate()?;
         let request = JoinRequest {
             name,
             address,
@@ -109,19 +123,23 @@ impl Joined {
     }
 
     /// The address is in its certificate, which only a member that masters reach can renew.
-    fn check_flags(&self, args: &WitnessArgs) -> Result<()> {
+    fn check_flags(&self, options: &Options) -> Result<()> {
         let Self { name, address, .. } = self;
         for (flag, is_same) in [
             (
                 "--node-name",
-                args.node_name.as_ref().is_none_or(|given| given == name),
+                options.node_name.as_ref().is_none_or(|given| given == name),
             ),
             (
                 "--advertise-address",
-                args.advertise_address
+                options
+                    .advertise_address
                     .is_none_or(|given| given == address.ip()),
             ),
-            ("--store-peer-port", args.store_peer_port == address.port()),
+            (
+                "--store-peer-port",
+                options.store_peer_port == address.port(),
+            ),
         ] {
             ensure!(
                 is_same,
@@ -154,17 +172,4 @@ impl Joined {
             error => error.into(),
         })
     }
-}
-
-/// Tried before the cluster counts on it.
-async fn usable_address(args: &WitnessArgs, health: &Health) -> Result<SocketAddr> {
-    let address = match args.advertise_address {
-        Some(address) => address,
-        None => machine::wait_for_address(&args.address_search(), health).await,
-    };
-    machine::wait_until_assigned(address, "--advertise-address", health).await;
-    let address = SocketAddr::new(address, args.store_peer_port);
-    std::net::TcpListener::bind(address)
-        .with_context(|| format!("--store-peer-port: cannot listen on {address}"))?;
-    Ok(address)
 }

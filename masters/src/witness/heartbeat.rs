@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::certificate::Certificate;
 use super::{CERTIFICATES, JOIN_AGAIN, REPORTS, Report, key, read};
-use crate::masters::versions;
+use crate::versions;
 
 /// Each heartbeat is two rounds of the leader, which is much of what an idle witness does.
 const PERIOD: Duration = Duration::from_secs(5);

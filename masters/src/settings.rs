@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::Versions;
-use crate::cli::ServerArgs;
+use crate::Options;
 use crate::version::Version;
 
 /// The copy below `DATA_DIR/server`.
@@ -41,13 +41,13 @@ struct Stored {
 }
 
 /// The settings as far as the file and the flags tell, before the store is asked. Refuses flags that are wrong.
-pub fn expected(args: &ServerArgs) -> Result<ClusterSettings> {
-    let flags = args.settings();
-    let Some(saved) = read(&args.data_dir.join("server"))? else {
-        return match ClusterSettings::new(&flags, args.suggests_ipv6()) {
+pub fn expected(options: &Options) -> Result<ClusterSettings> {
+    let flags = options.settings.clone();
+    let Some(saved) = read(&options.data_dir.join("server"))? else {
+        return match ClusterSettings::new(&flags, options.suggests_ipv6) {
             // The cluster's ranges are not known yet, and the defaults say nothing about them.
-            Err(_) if args.join.is_some() || args.token.is_some() => {
-                Ok(ClusterSettings::new(&Values::new(), args.suggests_ipv6())?)
+            Err(_) if options.join.is_some() || options.token.is_some() => {
+                Ok(ClusterSettings::new(&Values::new(), options.suggests_ipv6)?)
             }
             settings => Ok(settings?),
         };
@@ -57,27 +57,22 @@ pub fn expected(args: &ServerArgs) -> Result<ClusterSettings> {
 }
 
 /// Refuses a new cluster whose ranges contain its master, and a master that the Service `kubernetes` could not lead to.
-pub fn check_address(args: &ServerArgs, settings: &ClusterSettings, own: IpAddr) -> Result<()> {
+pub fn check_address(options: &Options, settings: &ClusterSettings, own: IpAddr) -> Result<()> {
     ensure!(
         own.is_ipv6() || !settings.prefers_ipv6(),
         "--advertise-address: {own} is not of the primary family of --service-cidr {}: give an IPv6 address",
         settings.service_cidrs[0]
     );
-    if read(&args.data_dir.join("server"))?.is_none() {
+    if read(&options.data_dir.join("server"))?.is_none() {
         settings.check_outside("advertise-address", own)?;
-        check_node_addresses(args, settings)?;
+        check_node_addresses(options, settings)?;
     }
     Ok(())
 }
 
-fn check_node_addresses(args: &ServerArgs, settings: &ClusterSettings) -> Result<()> {
-    let given = [
-        ("node-ip", &args.node_ip),
-        ("node-external-ip", &args.agent.node_external_ip),
-    ];
-    for (flag, addresses) in given {
-        let mut all = addresses.iter().flat_map(|addresses| &addresses.0);
-        all.try_for_each(|address| settings.check_outside(flag, *address))?;
+fn check_node_addresses(options: &Options, settings: &ClusterSettings) -> Result<()> {
+    for (flag, address) in &options.node_addresses {
+        settings.check_outside(flag, *address)?;
     }
     Ok(())
 }
@@ -93,12 +88,12 @@ pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
 /// Applies this start's flags to the cluster's settings, which are `saved` unless the store has some.
 pub async fn decide(
     store: &Store,
-    args: &ServerArgs,
+    options: &Options,
     name: &str,
     saved: ClusterSettings,
     versions: &Versions,
 ) -> Result<ClusterSettings> {
-    let flags = args.settings();
+    let flags = options.settings.clone();
     loop {
         let (revision, held) = stored(store).await?.unzip();
         let held = held.unwrap_or_else(|| Stored {
@@ -115,7 +110,7 @@ pub async fn decide(
             if let Some(why) = versions.require(&CHANGES_SINCE, "changes of the network") {
                 bail!("{changed}: {why}");
             }
-            check_node_addresses(args, &new.settings)?;
+            check_node_addresses(options, &new.settings)?;
             tracing::info!(changed, "this master's flags change the cluster's settings");
         }
         if new == held || put(store, &new, revision.unwrap_or(0)).await? {
@@ -229,41 +224,4 @@ fn read(server: &Path) -> Result<Option<ClusterSettings>> {
     };
     let settings = serde_json::from_slice(&bytes);
     settings.with_context(|| format!("{} is damaged", path.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::*;
-
-    #[derive(Parser)]
-    struct Flags {
-        #[command(flatten)]
-        server: ServerArgs,
-    }
-
-    #[test]
-    fn flags_choose_at_the_first_start_and_must_agree_later() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = format!("--data-dir={}", directory.path().display());
-        let start = |flags: &[&str]| {
-            expected(&Flags::parse_from([&["server", &data_dir], flags].concat()).server)
-        };
-        assert!(!start(&[]).unwrap().prefers_ipv6());
-        assert!(start(&["--node-ip=fd01::1"]).unwrap().prefers_ipv6());
-        let chosen = start(&["--cluster-cidr=10.9.0.0/16", "--disable=coredns"]).unwrap();
-        assert_eq!(chosen.cluster_cidrs[0].to_string(), "10.9.0.0/16");
-        assert!(!chosen.dns && chosen.service_lb);
-        save(&chosen, &directory.path().join("server")).unwrap();
-        assert_eq!(start(&[]).unwrap(), chosen);
-        assert_eq!(start(&["--cluster-cidr=10.9.0.0/16"]).unwrap(), chosen);
-        let error = start(&["--cluster-dns=10.43.0.11"])
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.starts_with("--cluster-dns: the cluster has 10.43.0.10"),
-            "{error}"
-        );
-    }
 }

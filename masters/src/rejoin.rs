@@ -12,7 +12,8 @@ use super::join::{self, Joined};
 use super::member::Member;
 use super::reset::STORE;
 use super::staging::{self, Staging};
-use crate::cli::{DATA_DIR, ServerArgs};
+use crate::Options;
+use crate::data_dir::DATA_DIR;
 use crate::join_token::JoinToken;
 
 /// The request, below `DATA_DIR/server`.
@@ -49,7 +50,7 @@ pub fn cancel(server: &Path) -> Result<()> {
 
 /// Carries out a request, if there is one. One that fails is dropped, and the master is as it was.
 pub async fn carry_out(
-    args: &ServerArgs,
+    options: &Options,
     server: &Path,
     member: &Member<'_>,
 ) -> Result<Option<Joined>> {
@@ -60,7 +61,7 @@ pub async fn carry_out(
     let joined = async {
         let Request { url, token } = serde_json::from_slice(&request)?;
         let staging = Staging::begin(server)?;
-        let joined = join::join(args, &url, &token.parse()?, &staging.path(), member).await?;
+        let joined = join::join(options, &url, &token.parse()?, &staging.path(), member).await?;
         anyhow::Ok((staging, joined))
     };
     let joined = joined.await.or_else(|error| cancel(server).and(Err(error)));

@@ -9,7 +9,7 @@ use raft_store::{KeyRange, Member, PutRequest, Store, WatchRequest};
 use tokio_util::sync::CancellationToken;
 
 use super::{CERTIFICATES, REPORTS, Report, key, report};
-use crate::masters::socket_address;
+use crate::socket_address;
 
 /// Runs until it is dropped.
 pub async fn keep_signing(store: Store, pki: Pki, health: Health) {

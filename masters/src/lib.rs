@@ -1,6 +1,7 @@
-//! What makes a server one of several masters: its member of the store, how it joins, and how masters are listed and removed.
+//! masters: what makes a server one of several masters: its member of the store, how it joins, backups, restore and reset.
 //!
-//! It connects the store's membership with the cluster's certificates and the API; the rules of either are theirs.
+//! It connects the store's membership with the cluster's certificates and the API; the rules of either are theirs. It must not know
+//! the command line, which the binary turns into [`Options`]. Its errors are messages for an operator, so they are `anyhow` chains.
 //!
 //! A new master finds the cluster by the hash in its token and calls `POST /xebec/masters`. It receives the files that all masters
 //! share (`bundle`), encrypted with the token's secret; its member starts as a learner and votes once it has caught up. The store
@@ -9,8 +10,10 @@
 //! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former
 //! masters. A `witness` is a member that has none of those files.
 
+pub mod backups;
 mod bundle;
 mod certificates;
+pub mod data_dir;
 mod disk;
 mod encryption;
 mod endpoint;
@@ -19,27 +22,31 @@ mod heartbeat;
 mod import;
 mod join;
 mod join_client;
+pub mod join_token;
 mod member;
 pub mod metrics;
 mod node_name;
+mod options;
 mod rejoin;
 mod reset;
 mod server_token;
 pub mod settings;
 mod staging;
 mod stored_keys;
+pub mod version;
 mod versions;
 pub mod witness;
 
 pub use bundle::complete as complete_take_over;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
-pub use disk::monitor as monitor_disk;
+pub use disk::{is_terminating, monitor as monitor_disk};
 pub use endpoint::Masters;
 pub use fencing::{Fenced, notify_of_reset, successor};
 pub use heartbeat::{keep_heartbeat, keep_watching as watch_heartbeats};
 pub use import::{Put, import};
 pub use join::begin;
 pub use member::{Member, await_majority, ended, open, reset, socket_address, warn_about_two};
+pub use options::Options;
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};
 pub use stored_keys::{adopt, keep_bundle, keep_watching as watch_keys};

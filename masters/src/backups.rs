@@ -7,7 +7,7 @@ mod format;
 mod metrics;
 mod upload;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -22,12 +22,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-pub use bucket::Bucket;
+pub use bucket::{Bucket, BucketOptions};
 pub use file::save;
 use folder::Folder;
 pub use format::{restore, status};
-
-use crate::cli::snapshot::ScheduleArgs;
 
 /// The wait after a snapshot that failed, unless the next one is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
@@ -60,38 +58,39 @@ impl Saved {
     }
 }
 
-/// The bucket of a master's scheduled snapshots.
-pub fn bucket(args: &ScheduleArgs) -> Result<Option<Bucket>> {
-    let is_on = args.s3.etcd_s3 && !args.etcd_disable_snapshots;
-    if args.s3.is_given() && !is_on {
-        tracing::warn!(
-            "no snapshot is uploaded: that needs --etcd-s3, and no --etcd-disable-snapshots"
-        );
-    }
-    is_on.then(|| Bucket::new(&args.s3)).transpose()
+/// When a master saves snapshots, and where it keeps them.
+pub struct ScheduleOptions {
+    pub is_enabled: bool,
+    pub schedule: Schedule,
+    /// `DATA_DIR/server/snapshots` if none is given.
+    pub directory: Option<PathBuf>,
+    /// How many snapshots are kept in the directory; 0 keeps all.
+    pub retention: usize,
+    pub bucket: Option<Bucket>,
+    pub bucket_retention: usize,
 }
 
 /// The report, and the work that keeps it current until it is dropped. None if snapshots are turned off.
 pub fn schedule(
-    args: &ScheduleArgs,
-    bucket: Option<Bucket>,
+    options: ScheduleOptions,
     store: &Store,
     server: &Path,
     name: &str,
     health: &Health,
 ) -> Option<(watch::Receiver<Report>, impl Future<Output = ()> + use<>)> {
     let folder = Folder {
-        path: args
-            .etcd_snapshot_dir
-            .clone()
+        path: options
+            .directory
             .unwrap_or_else(|| server.join("snapshots")),
         prefix: format!("{name}-{:x}-", store.status().cluster_id),
-        retention: args.etcd_snapshot_retention,
+        retention: options.retention,
     };
     let (sender, report) = watch::channel(Report::default());
-    let (schedule, store) = (args.etcd_snapshot_schedule_cron.clone(), store.clone());
-    let bucket = bucket.map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
-    let retention = args.etcd_s3_retention.unwrap_or(folder.retention);
+    let (schedule, store) = (options.schedule, store.clone());
+    let bucket = options
+        .bucket
+        .map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
+    let retention = options.bucket_retention;
     let start = move || {
         let uploading = bucket.clone().map(|(bucket, check)| {
             let folder = Folder {
@@ -111,7 +110,7 @@ pub fn schedule(
     // A snapshot that fails is in the report, and leaves the master ready.
     let check = health.check("snapshot-schedule", api_server::TASK_FIX);
     let work = check.keep_running(CancellationToken::new(), start);
-    (!args.etcd_disable_snapshots).then_some((report, work))
+    options.is_enabled.then_some((report, work))
 }
 
 async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Sender<Report>) {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
@@ -12,13 +13,31 @@ use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, Retr
 use tokio::io::AsyncReadExt;
 
 use super::Saved;
-use crate::cli::s3::{BucketLookup, S3Args};
-use crate::pem_file;
 
 /// What one request carries, and a transfer holds in memory.
 const PART_BYTES: u64 = 8 << 20;
 const RETRIES: usize = 3;
 const AMAZON: &str = "s3.amazonaws.com";
+
+/// The values of the flags `--etcd-s3-*`, under the rest of their names.
+#[derive(Default)]
+pub struct BucketOptions {
+    pub endpoint: Option<String>,
+    /// Certificates in PEM.
+    pub endpoint_ca: Option<String>,
+    pub skip_ssl_verify: bool,
+    pub insecure: bool,
+    pub access_key: Option<String>,
+    pub secret_key: Option<String>,
+    pub session_token: Option<String>,
+    pub bucket: Option<String>,
+    /// Whether the bucket is a part of the host name. By default it is so only at Amazon.
+    pub lookup_by_dns: Option<bool>,
+    pub region: String,
+    pub folder: Option<String>,
+    pub proxy: Option<String>,
+    pub timeout: Duration,
+}
 
 #[derive(Clone)]
 pub struct Bucket {
@@ -40,7 +59,7 @@ fn given(flag: &Option<String>) -> Option<&str> {
 }
 
 /// The URL of the bucket.
-fn url(args: &S3Args, bucket: &str) -> Result<String> {
+fn url(options: &BucketOptions, bucket: &str) -> Result<String> {
     let is_name = |text: &str| {
         text.bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
@@ -50,25 +69,23 @@ fn url(args: &S3Args, bucket: &str) -> Result<String> {
         "--etcd-s3-bucket: {bucket:?} is not a bucket's name; a folder goes into --etcd-s3-folder"
     );
     ensure!(
-        is_name(&args.etcd_s3_region),
+        is_name(&options.region),
         "--etcd-s3-region: expected a name such as eu-west-1"
     );
-    let endpoint = given(&args.etcd_s3_endpoint)
+    let endpoint = given(&options.endpoint)
         .unwrap_or(AMAZON)
         .trim_end_matches('/');
-    let (scheme, host) = match (endpoint.split_once("://"), args.etcd_s3_insecure) {
+    let (scheme, host) = match (endpoint.split_once("://"), options.insecure) {
         (Some(both @ ("http" | "https", _)), _) => both,
         (_, true) => ("http", endpoint),
         (_, false) => ("https", endpoint),
     };
     let host = match host {
-        AMAZON => &format!("s3.{}.amazonaws.com", args.etcd_s3_region),
+        AMAZON => &format!("s3.{}.amazonaws.com", options.region),
         host => host,
     };
-    let by_dns = match args.etcd_s3_bucket_lookup_type {
-        BucketLookup::Auto => host.ends_with(".amazonaws.com") && !bucket.contains('.'),
-        lookup => lookup == BucketLookup::Dns,
-    };
+    let suits_dns = host.ends_with(".amazonaws.com") && !bucket.contains('.');
+    let by_dns = options.lookup_by_dns.unwrap_or(suits_dns);
     let url = match by_dns {
         true => format!("{scheme}://{bucket}.{host}"),
         false => format!("{scheme}://{host}/{bucket}"),
@@ -80,20 +97,19 @@ fn url(args: &S3Args, bucket: &str) -> Result<String> {
     Ok(url)
 }
 
-fn client_options(args: &S3Args, url: &str) -> Result<ClientOptions> {
-    let mut options = ClientOptions::new()
+fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
+    let mut client = ClientOptions::new()
         .with_allow_http(url.starts_with("http:"))
-        .with_allow_invalid_certificates(args.etcd_s3_skip_ssl_verify)
-        .with_timeout(args.etcd_s3_timeout);
-    if let Some(file) = &args.etcd_s3_endpoint_ca {
-        let pem = pem_file::authorities(("etcd-s3-endpoint-ca", file))?;
+        .with_allow_invalid_certificates(options.skip_ssl_verify)
+        .with_timeout(options.timeout);
+    if let Some(pem) = &options.endpoint_ca {
         for ca in Certificate::from_pem_bundle(pem.as_bytes())? {
-            options = options.with_root_certificate(ca);
+            client = client.with_root_certificate(ca);
         }
     }
-    Ok(match given(&args.etcd_s3_proxy) {
-        Some(proxy) => options.with_proxy_url(proxy),
-        None => options,
+    Ok(match given(&options.proxy) {
+        Some(proxy) => client.with_proxy_url(proxy),
+        None => client,
     })
 }
 
@@ -104,18 +120,18 @@ fn brief(error: object_store::Error) -> anyhow::Error {
 
 impl Bucket {
     /// Checks the flags, and sends nothing.
-    pub fn new(args: &S3Args) -> Result<Self> {
-        let name = given(&args.etcd_s3_bucket).context("--etcd-s3 needs --etcd-s3-bucket")?;
-        let url = url(args, name)?;
+    pub fn new(options: &BucketOptions) -> Result<Self> {
+        let name = given(&options.bucket).context("--etcd-s3 needs --etcd-s3-bucket")?;
+        let url = url(options, name)?;
         // Without them the client would ask a cloud's metadata address.
         let Some((access_key, secret_key)) =
-            given(&args.etcd_s3_access_key).zip(given(&args.etcd_s3_secret_key))
+            given(&options.access_key).zip(given(&options.secret_key))
         else {
             bail!(
                 "--etcd-s3 needs --etcd-s3-access-key and --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             );
         };
-        let token = given(&args.etcd_s3_session_token);
+        let token = given(&options.session_token);
         ensure!(
             ![access_key, token.unwrap_or_default()]
                 .concat()
@@ -123,12 +139,12 @@ impl Bucket {
             "--etcd-s3-access-key and --etcd-s3-session-token must each be on one line"
         );
         let mut builder = AmazonS3Builder::new()
-            .with_client_options(client_options(args, &url)?)
+            .with_client_options(client_options(options, &url)?)
             .with_retry(RetryConfig {
                 max_retries: RETRIES,
                 ..RetryConfig::default()
             })
-            .with_region(&args.etcd_s3_region)
+            .with_region(&options.region)
             .with_bucket_name(name)
             // The URL has the bucket in either style, so the client must not add it.
             .with_endpoint(url)
@@ -143,7 +159,7 @@ impl Bucket {
         Ok(Self {
             client: builder.build().map_err(brief).context("--etcd-s3")?,
             name: name.to_owned(),
-            folder: Key::parse(given(&args.etcd_s3_folder).unwrap_or_default())
+            folder: Key::parse(given(&options.folder).unwrap_or_default())
                 .context("--etcd-s3-folder")?,
         })
     }
@@ -232,37 +248,31 @@ async fn read_part(file: &mut tokio::fs::File) -> Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
 
-    #[derive(Parser)]
-    struct Flags {
-        #[command(flatten)]
-        s3: S3Args,
-    }
-
     #[test]
-    fn flags_make_the_url_of_the_bucket() {
-        for (flags, expect) in [
+    fn options_make_the_url_of_the_bucket() {
+        for (endpoint, insecure, lookup_by_dns, expect) in [
             (
-                "--s3-region=eu-west-1",
+                "",
+                false,
+                None,
                 Some("https://b.s3.eu-west-1.amazonaws.com"),
             ),
-            ("--s3-endpoint=nas:9000", Some("https://nas:9000/b")),
-            (
-                "--s3-endpoint=[::1]:9000 --s3-insecure",
-                Some("http://[::1]:9000/b"),
-            ),
-            (
-                "--s3-endpoint=http://nas/ --s3-bucket-lookup-type=dns",
-                Some("http://b.nas"),
-            ),
-            ("--s3-endpoint=s3://nas", None),
-            ("--s3-endpoint=nas:port", None),
+            ("nas:9000", false, None, Some("https://nas:9000/b")),
+            ("[::1]:9000", true, None, Some("http://[::1]:9000/b")),
+            ("http://nas/", false, Some(true), Some("http://b.nas")),
+            ("s3://nas", false, None, None),
+            ("nas:port", false, None, None),
         ] {
-            let args = Flags::parse_from(["xebec"].into_iter().chain(flags.split(' '))).s3;
-            assert_eq!(url(&args, "b").ok().as_deref(), expect, "{flags}");
+            let options = BucketOptions {
+                endpoint: Some(endpoint.into()),
+                region: "eu-west-1".into(),
+                insecure,
+                lookup_by_dns,
+                ..BucketOptions::default()
+            };
+            assert_eq!(url(&options, "b").ok().as_deref(), expect, "{endpoint}");
         }
     }
 }

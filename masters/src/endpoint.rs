@@ -2,6 +2,7 @@
 //! so is RBAC's matter: tokens of masters may join, those of witnesses only at `witness` below it,
 //! administrators may do the rest.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +22,7 @@ use super::join::{JoinRequest, JoinResponse};
 use super::member::peer_url;
 use super::{PATH, encryption, witness};
 use crate::backups;
-use crate::cli::security::Security;
+
 use crate::join_token::BootstrapToken;
 
 /// A member that takes no connection within this is not running.
@@ -37,7 +38,8 @@ pub struct Masters {
     pub pki: pki::Pki,
     pub living: LivingMasters,
     pub versions: super::Versions,
-    pub security: Security,
+    /// By flag, the digests of the security settings that all masters must share.
+    pub fingerprints: Box<dyn Fn() -> BTreeMap<&'static str, String> + Send + Sync>,
     /// None if they are turned off.
     pub snapshots: Option<watch::Receiver<backups::Report>>,
 }
@@ -106,7 +108,7 @@ impl Masters {
                 "raftTerm": own.raft_term,
                 "raftAppliedIndex": own.raft_applied_index,
                 "dbSizeBytes": own.db_size,
-                "settings": self.security.fingerprints(),
+                "settings": (self.fingerprints)(),
                 "snapshots": self.snapshots.as_ref().map(|report| report.borrow().clone()),
             },
         })

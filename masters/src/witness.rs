@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::version::Version;
 pub use heartbeat::{Heartbeat, quorum_check};
-pub use join::{JOIN_AGAIN, JoinRequest, JoinResponse, Joined};
+pub use join::{JOIN_AGAIN, JoinRequest, JoinResponse, Joined, Options};
 pub use signer::keep_signing;
 
 /// Older masters would take it for one of them.
