@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Host, Kubectl, Machine, Network, binary, contains, eventually, provide_images, ready_nodes,
-    released, run, token, xebec,
+    Host, Kubectl, Machine, Network, RELEASES, binary, contains, eventually, provide_images,
+    ready_nodes, released_at, run, token, xebec,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -187,9 +187,18 @@ fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> 
 }
 
 #[test]
-fn the_alarm_that_the_last_release_left_on_a_full_disk_goes() -> Result<()> {
+fn the_alarm_that_0_2_left_on_a_full_disk_goes() -> Result<()> {
+    upgrade_on_a_full_disk(RELEASES[1])
+}
+
+#[test]
+fn the_last_release_is_upgraded_on_a_full_disk_and_rolled_back() -> Result<()> {
+    upgrade_on_a_full_disk(RELEASES[RELEASES.len() - 1])
+}
+
+fn upgrade_on_a_full_disk(release: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let Some(old) = released(&directory)? else {
+    let Some(old) = released_at(release, &directory)? else {
         return Ok(());
     };
     let network = Network::new()?;
@@ -208,6 +217,9 @@ fn the_alarm_that_the_last_release_left_on_a_full_disk_goes() -> Result<()> {
     })?;
     fill_disk::undo(&master.disk.path)?;
     writes(&kubectl, "after")?;
+    if RELEASES.last() != Some(&release) {
+        return Ok(());
+    }
     // With the reserve as this version keeps it.
     master.machine.upgrade(old)?;
     writes(&kubectl, "back").context("on the way back")

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Etcdctl, Program, StoreCluster, StoreProcess, binary, contains, eventually,
-    released, run,
+    Certificates, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains,
+    eventually, released_at, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -215,7 +215,7 @@ fn a_certificate_names_its_user() -> Result<()> {
 #[test]
 fn a_release_without_users_never_serves_a_store_with_them() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let Some(old) = released(&folder)? else {
+    let Some(old) = released_at(RELEASES[1], &folder)? else {
         return Ok(());
     };
     let old_store = || {

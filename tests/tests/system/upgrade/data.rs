@@ -48,14 +48,26 @@ fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
 
 #[test]
 fn a_master_of_0_2_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
-    let opened = Cluster::from_archive(&file("e5104f9/server-data.tar.xz"))?;
+    opens_with_its_snapshot("e5104f9")
+}
+
+#[test]
+fn a_master_of_0_3_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
+    opens_with_its_snapshot("118910e")
+}
+
+fn opens_with_its_snapshot(release: &str) -> Result<()> {
+    let opened = Cluster::from_archive(&file(&format!("{release}/server-data.tar.xz")))?;
     let token = std::fs::read_to_string(opened.data_dir().join("server/token"))?;
     let snapshot = tempfile::NamedTempFile::new()?;
-    std::fs::write(&snapshot, unpacked("e5104f9/server.snapshot.xz")?)?;
+    std::fs::write(
+        &snapshot,
+        unpacked(&format!("{release}/server.snapshot.xz"))?,
+    )?;
     let restored = Cluster::from_snapshot(snapshot.path(), token.trim())?;
     for cluster in [opened, restored] {
         let kubectl = cluster.kubectl()?;
-        everything_is_there(&kubectl, "e5104f9")?;
+        everything_is_there(&kubectl, release)?;
         kubectl.run("delete boats.harbour.example --all -n harbour --timeout=60s")?;
     }
     Ok(())
@@ -98,6 +110,10 @@ fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
                 if let Some(spec) = was.as_object_mut().filter(|_| kind == "Node") {
                     // Whether the node lives is decided again.
                     spec.remove("taints");
+                }
+                if let Some(data) = was.as_object_mut().filter(|_| field == "data") {
+                    // A restore makes a new cluster id, and an add-on records the names of the masters that have its file.
+                    data.retain(|key, _| key != "store-cluster-id" && key != "state.json");
                 }
                 ensure!(
                     was.is_null() || kept(&was, &new[field]),

@@ -69,13 +69,13 @@ fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
 }
 
 #[test]
-fn nodes_of_the_released_version_go_on_through_an_upgrade() -> Result<()> {
+fn nodes_of_the_released_version_go_on_through_an_upgrade_and_a_rollback() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released(&directory)? else {
         return Ok(());
     };
     let network = Network::new()?;
-    let (kubectl, [mut master, mut late, mut early]) = cluster_of(old, &network)?;
+    let (kubectl, [mut master, mut late, mut early]) = cluster_of(old.clone(), &network)?;
     let before = containers(&kubectl)?;
 
     early.upgrade(binary()?)?;
@@ -88,6 +88,11 @@ fn nodes_of_the_released_version_go_on_through_an_upgrade() -> Result<()> {
     let before = containers(&kubectl)?;
 
     late.upgrade(binary()?)?;
+    goes_on(&kubectl, &before)?;
+
+    for machine in [&mut late, &mut early, &mut master] {
+        machine.upgrade(old.clone())?;
+    }
     goes_on(&kubectl, &before)
 }
 

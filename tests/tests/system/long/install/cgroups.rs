@@ -1,7 +1,7 @@
-//! The cgroup drivers under real systemd: slices and their limits, the change from 0.2.0 and back, an operator's containerd.
+//! The cgroup drivers under real systemd: slices and their limits, the change from 0.2.0, an operator's containerd.
 
 use anyhow::Result;
-use tests::{Network, released, repository};
+use tests::{Network, RELEASES, released_at, repository};
 
 use super::fresh::FreshMachine;
 use crate::packages::Packages;
@@ -13,7 +13,7 @@ fn pods_run_in_slices_from_the_next_boot_on() -> Result<()> {
     machine.give(&Packages::get()?.file("xebec-bundle-*")?)?;
     machine.run("tar -xf xebec-bundle-*.tar && xebec-bundle/install")?;
     let directory = tempfile::tempdir()?;
-    if let Some(older) = released(&directory)? {
+    if let Some(older) = released_at(RELEASES[1], &directory)? {
         machine.give(&older)?;
         machine.run("mv xebec older")?;
     }

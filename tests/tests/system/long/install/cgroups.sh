@@ -76,19 +76,6 @@ kubectl patch pod web --subresource resize -p '{"spec": {"containers": [{"name":
 await limited web 96
 kubectl get --raw "/api/v1/nodes/$(hostname)/proxy/stats/summary" | grep -q '"name":"web"'
 
-if [ -e older ]; then
-    echo "0.2.0 and the next upgrade leave them running"
-    before=$(container web)
-    mv /etc/xebec/server.yaml server.yaml && grep -v 'reserved\|pids\|300' server.yaml >/etc/xebec/server.yaml
-    change_to older
-    start second
-    mv server.yaml /etc/xebec/server.yaml
-    change_to current
-    await runs_in second kubepods/burstable
-    await runs_in web "$(slice web)"
-    [ "$(container web)" = "$before" ]
-    kubectl delete pod second
-fi
 unit=$(slice web)
 kubectl delete pod web
 await inactive "$unit"

@@ -1,4 +1,4 @@
-//! The data directory and the snapshots of `xebec store` 0.1.0.
+//! The data directory and the snapshots of `xebec store` 0.1.0 and 0.3.0.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,11 +11,8 @@ use super::{WAIT_TIMEOUT, file, unpacked};
 
 #[test]
 fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    let mut unpack = Command::new("tar");
-    unpack.arg("xJf").arg(file("3386ab4/store-data.tar.xz"));
-    run(unpack.arg("-C").arg(directory.path()), "")?.ok()?;
-    has_all_keys(&directory.path().join("store"))?;
+    let directory = data_of("3386ab4")?;
+    has_all_keys(&directory.path().join("store"), "3386ab4", "")?;
     for name in ["store.snapshot", "store-etcdctl.snapshot"] {
         let snapshot = directory.path().join(name);
         std::fs::write(&snapshot, unpacked(&format!("3386ab4/{name}.xz"))?)?;
@@ -23,12 +20,32 @@ fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
         let mut restore = Command::new(binary()?);
         restore.args(["snapshot", "restore"]).arg(&snapshot);
         run(restore.arg("--data-dir").arg(&data), "")?.ok()?;
-        has_all_keys(&data)?;
+        has_all_keys(&data, "3386ab4", "")?;
     }
     Ok(())
 }
 
-fn has_all_keys(data: &Path) -> Result<()> {
+#[test]
+fn a_store_of_0_3_opens_whole_with_its_users() -> Result<()> {
+    let directory = data_of("118910e")?;
+    has_all_keys(
+        &directory.path().join("store"),
+        "118910e",
+        " --user=root:example",
+    )
+}
+
+fn data_of(release: &str) -> Result<tempfile::TempDir> {
+    let directory = tempfile::tempdir()?;
+    let mut unpack = Command::new("tar");
+    unpack
+        .arg("xJf")
+        .arg(file(&format!("{release}/store-data.tar.xz")));
+    run(unpack.arg("-C").arg(directory.path()), "")?.ok()?;
+    Ok(directory)
+}
+
+fn has_all_keys(data: &Path, release: &str, login: &str) -> Result<()> {
     let url = format!("http://127.0.0.1:{}", free_port()?);
     let mut command = Command::new(binary()?);
     command.args(["store", "--name=a", "--data-dir"]).arg(data);
@@ -40,14 +57,25 @@ fn has_all_keys(data: &Path) -> Result<()> {
     let _store = Process::start(&mut command, &data.with_extension("log"))?;
     let etcdctl = Etcdctl::at_each(&url)?.swap_remove(0);
     let found = eventually("the store serves", WAIT_TIMEOUT, || {
-        run(etcdctl.command("get --prefix -w json").arg(""), "")?.ok()
+        run(
+            etcdctl
+                .command(&format!("get --prefix -w json{login}"))
+                .arg(""),
+            "",
+        )?
+        .ok()
     })?;
     let found: Value = serde_json::from_str(&found)?;
-    let before: Value = serde_json::from_slice(&unpacked("3386ab4/store-keys.json.xz")?)?;
+    let before: Value =
+        serde_json::from_slice(&unpacked(&format!("{release}/store-keys.json.xz"))?)?;
     ensure!(
         before["kvs"].is_array() && found["kvs"] == before["kvs"],
         "{}: {found}",
         data.display()
     );
-    etcdctl.ok("put after 1").map(drop)
+    if !login.is_empty() {
+        etcdctl.ok("put /app/after 1 --user=app:example")?;
+        ensure!(etcdctl.ok("put after 1 --user=app:example").is_err());
+    }
+    etcdctl.ok(&format!("put after 1{login}")).map(drop)
 }
