@@ -102,9 +102,9 @@ pub enum Command {
     Member(MemberArgs),
     /// Save, list, verify and restore snapshots of the datastore.
     Snapshot(snapshot::SnapshotArgs),
-    /// Restore the cluster from a snapshot, reset it to this master, or rejoin it.
+    /// Show or change the cluster's settings; restore it from a snapshot, reset it to this master, or rejoin it.
     ///
-    /// On an installed master each subcommand stops the service, does its work, starts the service and waits until it is ready. Any
+    /// On an installed master restore, reset and rejoin stop the service, start it again and wait until it is ready. Any
     /// other master must be stopped first. Volumes, token and snapshots are kept; replaced data is moved to
     /// DATA_DIR/server/replaced.
     Cluster(recovery::RecoveryArgs),

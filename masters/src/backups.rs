@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use control_plane::Schedule;
-use futures::future::{OptionFuture, join};
+use futures::future::{OptionFuture, join3};
 use futures::{FutureExt, TryStreamExt};
 use health::Health;
 use jiff::Timestamp;
@@ -25,12 +25,15 @@ use tokio_util::sync::CancellationToken;
 pub use bucket::{Bucket, BucketOptions};
 pub use file::save;
 use folder::Folder;
+pub use folder::ON_DEMAND_NAME;
 pub use format::{restore, status};
 
 /// The wait after a snapshot that failed, unless the next one is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
 /// Timers follow neither a clock that is set nor a machine that sleeps.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// How soon a snapshot that was taken on demand is reported.
+const ON_DEMAND_PERIOD: Duration = Duration::from_secs(3);
 /// A snapshot leaves this much of its disk free: the store may share it.
 const SPARE_BYTES: u64 = 256 << 20;
 
@@ -42,6 +45,19 @@ pub struct Report {
     pub last_good: Option<Timestamp>,
     /// Why the last attempt failed.
     pub error: Option<String>,
+    /// When `xebec snapshot save` last wrote into the directory. The schedule does not count it.
+    #[serde(skip)]
+    last_on_demand: Option<Timestamp>,
+}
+
+impl Report {
+    /// The report for people, to whom every snapshot counts.
+    pub(crate) fn with_on_demand(&self) -> Self {
+        Self {
+            last_good: self.last_good.max(self.last_on_demand),
+            ..self.clone()
+        }
+    }
 }
 
 /// A file or an object, ordered by age.
@@ -91,13 +107,14 @@ pub fn schedule(
         .bucket
         .map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
     let retention = options.bucket_retention;
+    let server = server.to_owned();
     let start = move || {
         let uploading = bucket.clone().map(|(bucket, check)| {
             let folder = Folder {
                 retention,
                 ..folder.clone()
             };
-            upload::run(bucket, folder, sender.subscribe(), check)
+            upload::run(bucket, folder, server.clone(), sender.subscribe(), check)
         });
         let saving = run(
             schedule.clone(),
@@ -105,7 +122,8 @@ pub fn schedule(
             store.clone(),
             sender.clone(),
         );
-        join(saving, OptionFuture::from(uploading)).map(drop)
+        let noticing = notice_on_demand(folder.clone(), sender.clone());
+        join3(saving, noticing, OptionFuture::from(uploading)).map(drop)
     };
     // A snapshot that fails is in the report, and leaves the master ready.
     let check = health.check("snapshot-schedule", api_server::TASK_FIX);
@@ -135,6 +153,17 @@ async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Se
         report.send_modify(|report| report.error = error);
     }
     std::future::pending().await
+}
+
+async fn notice_on_demand(folder: Folder, report: watch::Sender<Report>) {
+    loop {
+        let last = aside(&folder, Folder::last_on_demand)
+            .await
+            .unwrap_or_default();
+        report
+            .send_if_modified(|report| std::mem::replace(&mut report.last_on_demand, last) != last);
+        tokio::time::sleep(ON_DEMAND_PERIOD).await;
+    }
 }
 
 async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) -> Result<()> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
+use crate::settings::{LastStart, last_start};
 use crate::version::{self, Version};
 
 /// Where all state lives unless `--data-dir` says otherwise.
@@ -57,6 +58,12 @@ pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     check(data_dir)?;
     // Certificates may have to be renewed before the store is opened.
     raft_store::release_reserve_for_start(&folder.join("store"));
+    // An older version does not keep that file current.
+    if recorded(&folder)?.is_some_and(|last| last < Version::new(0, 4, 0))
+        && matches!(LastStart::read(&folder), LastStart::Ran { .. })
+    {
+        atomic_file::remove(&folder.join(last_start::FILE))?;
+    }
     let version = format!("{}\n", version::own());
     match atomic_file::write(&folder.join(VERSION), version, 0o600) {
         Err(error) if error.source.kind() == ErrorKind::StorageFull => {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use health::{Check, Health};
-use raft_store::{Alarm, AlarmKind, DiskStatus, EventKind, KeyRange, Member, Store, WatchRequest};
+use raft_store::{Alarm, AlarmKind, DiskStatus, EventKind, KeyRange, Store, WatchRequest};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -15,17 +15,24 @@ const STALE_AFTER: Duration = Duration::from_secs(8);
 /// The container runtime writes a container's exit status before its pod can be removed. This covers a usual grace period.
 const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
-const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, wait 10 minutes for their \
-    history to be compacted, and run `etcdctl alarm disarm` (docs/troubleshooting.md)";
-const FIX_CORRUPT: &str = "replace that master, and run `etcdctl alarm disarm` (docs/store.md)";
+const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
+    --quota-backend-bytes on all masters; the alarm clears below 90 % of the quota";
+const FIX_CORRUPT: &str =
+    "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
 
 /// Reports until `stop`.
-pub async fn monitor(store: Store, server: PathBuf, health: Health, stop: CancellationToken) {
+pub async fn monitor(
+    store: Store,
+    server: PathBuf,
+    quota_bytes: u64,
+    health: Health,
+    stop: CancellationToken,
+) {
     let check = health.check("disk", "check the disk of the data directory");
     let work = || async {
         tokio::join!(
             report(&store, &server, &check),
-            clear_alarms_of_removed(&store),
+            crate::alarms::keep_clearing(&store, quota_bytes),
             share_reserve(&store)
         );
     };
@@ -98,27 +105,6 @@ fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(Stri
             FIX_CORRUPT.to_owned(),
         ),
     })
-}
-
-/// etcd keeps the NOSPACE alarm of a removed member until an operator disarms it. If the quota is still used up, the next write
-/// raises it again.
-async fn clear_alarms_of_removed(store: &Store) {
-    loop {
-        sleep(PERIOD).await;
-        if !store.leader().is_leader || !store.is_out_of_space() {
-            continue;
-        }
-        let members = store.status().members;
-        let is_removed = |id| !members.iter().any(|member: &Member| member.id == id);
-        for Alarm { member_id, kind } in store.known_alarms() {
-            if kind == AlarmKind::NoSpace
-                && is_removed(member_id)
-                && let Err(error) = store.alarm_deactivate(member_id, kind).await
-            {
-                tracing::debug!(%error, "failed to disarm the alarm of a removed master");
-            }
-        }
-    }
 }
 
 /// Pods are watched only while the disk is low.

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::SystemTime;
 
 use api_machinery::{Reason, Status};
 use api_server::{Extension, ExtensionRequest};
@@ -14,19 +15,17 @@ use http::Method;
 use http::header::AUTHORIZATION;
 use raft_store::{Error, Member, Store};
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
+
 use tokio::sync::watch;
 
 use super::bundle::Bundle;
 use super::join::{JoinRequest, JoinResponse};
-use super::member::peer_url;
-use super::{PATH, encryption, witness};
+use super::member::{peer_url, runs};
+use super::{CertificatesApi, PATH, encryption, settings, witness};
 use crate::backups;
 
 use crate::join_token::BootstrapToken;
 
-/// A member that takes no connection within this is not running.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// As whom tokens of masters are known.
 const JOINING_USER: &str = "system:bootstrap:";
 
@@ -78,6 +77,21 @@ impl Extension for Masters {
 }
 
 impl Masters {
+    /// This handler, and those for certificates and settings.
+    pub fn into_extensions(self, current: settings::Current) -> Vec<Arc<dyn Extension>> {
+        let store = self.store.clone();
+        let certificates = CertificatesApi {
+            store: store.clone(),
+            server: self.server.clone(),
+            pki: self.pki.clone(),
+        };
+        vec![
+            Arc::new(self),
+            Arc::new(certificates),
+            Arc::new(settings::Api { store, current }),
+        ]
+    }
+
     async fn members(&self) -> Result<Vec<Member>, Status> {
         self.store.members(true).await.map_err(status)
     }
@@ -109,7 +123,7 @@ impl Masters {
                 "raftAppliedIndex": own.raft_applied_index,
                 "dbSizeBytes": own.db_size,
                 "settings": (self.fingerprints)(),
-                "snapshots": self.snapshots.as_ref().map(|report| report.borrow().clone()),
+                "snapshots": self.snapshots.as_ref().map(|report| report.borrow().with_on_demand()),
             },
         })
     }
@@ -153,7 +167,7 @@ impl Masters {
         if master.name.is_empty() {
             return Err(Status::bad_request("a master needs a name"));
         }
-        super::settings::check_join(&master.settings, &self.server)
+        settings::check_join(&master.settings, &self.server)
             .map_err(|error| refused(error.to_string()))?;
         super::node_name::check(&self.store, &master.name, request.headers).await?;
         let members = self.add(&master.name, &master.peer_url, false).await?;
@@ -299,20 +313,6 @@ fn token_secret(request: &ExtensionRequest<'_>) -> Result<String, Status> {
     let bearer = bearer.filter(|token| request.user.name == format!("{JOINING_USER}{}", token.id));
     let bearer = bearer.ok_or_else(|| refused("a master must join with a bootstrap token"))?;
     Ok(bearer.secret)
-}
-
-/// Whether something listens where the member should.
-async fn runs(member: &Member) -> bool {
-    for url in &member.peer_urls {
-        let address = url
-            .rsplit_once("://")
-            .map_or(url.as_str(), |(_, rest)| rest);
-        let connected = TcpStream::connect(address.trim_end_matches('/'));
-        if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, connected).await {
-            return true;
-        }
-    }
-    false
 }
 
 fn refused(why: impl Into<String>) -> Status {

@@ -19,6 +19,7 @@ use super::member::{Member, peer_url};
 use super::{encryption, rejoin, reset, staging, stored_keys};
 use crate::Options;
 use crate::join_token::JoinToken;
+use crate::settings::LastStart;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
 pub const FILE: &str = "joined.json";
@@ -65,23 +66,22 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     if let Some(token) = &token {
         check_cluster(server, token)?;
     }
+
+    let has_store = server.join("store/store.json").exists();
+    if has_store && !server.join("tls/ca.crt").exists() {
+        let token = token.as_ref().with_context(|| {
+            format!(
+                "{} has a store, but not its keys: they are in the store, encrypted with the server token, so pass that with \
+                 --token (it was in DATA_DIR/server/token)",
+                server.display()
+            )
+        })?;
+        stored_keys::recover(server, token)?;
+    }
     let (directory, own) = (server.to_owned(), member.to_store_member());
     tokio::task::spawn_blocking(move || reset::adopt_restored(&directory, own)).await??;
-    let has_store = server.join("store/store.json").exists();
-    let has_keys = server.join("tls/ca.crt").exists();
     let joined = Joined::read(server)?;
     match (has_store, &options.join, joined) {
-        (true, _, _) if !has_keys => {
-            let token = token.with_context(|| {
-                format!(
-                    "{} has a store, but not its keys: they are in the store, encrypted with the server token, so pass that with \
-                     --token (it was in DATA_DIR/server/token)",
-                    server.display()
-                )
-            })?;
-            stored_keys::recover(server, &token).await?;
-            Ok(Bootstrap::Alone)
-        }
         (true, _, Some(joined)) => Ok(joined.bootstrap()),
         (true, _, None) => Ok(Bootstrap::Alone),
         (false, Some(_), Some(joined)) if joined.complete && token.is_none() => {
@@ -91,6 +91,7 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
             let token = token.context(
                 "--join needs --token: create one with `xebec token create --role server` on a master",
             )?;
+            LastStart::Joined.write(server)?;
             Ok(join(options, first, &token, server, member)
                 .await?
                 .bootstrap())

@@ -10,9 +10,11 @@
 //! `default/kubernetes`. A restore or reset (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former
 //! masters. A `witness` is a member that has none of those files.
 
+mod alarms;
 pub mod backups;
 mod bundle;
 mod certificates;
+pub mod copy;
 pub mod data_dir;
 mod disk;
 mod encryption;
@@ -23,6 +25,7 @@ mod import;
 mod join;
 mod join_client;
 pub mod join_token;
+mod json_key;
 mod member;
 pub mod metrics;
 mod node_name;
@@ -37,6 +40,7 @@ pub mod version;
 mod versions;
 pub mod witness;
 
+pub use alarms::clear_obsolete as clear_obsolete_alarms;
 pub use bundle::complete as complete_take_over;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use disk::{is_terminating, monitor as monitor_disk};

@@ -18,6 +18,8 @@ use super::rejoin;
 /// A wait for a majority that is longer than an election is explained, and then again and again.
 const FIRST_ADVICE: Duration = Duration::from_secs(10);
 const ADVICE_PERIOD: Duration = Duration::from_secs(60);
+/// A member that takes no connection within this is not running.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const READ_RETRY: Duration = Duration::from_millis(500);
 
 /// Where other masters reach this one's member.
@@ -28,6 +30,26 @@ pub fn peer_url(address: IpAddr, port: u16) -> String {
 /// The address in such a URL.
 pub fn socket_address(url: &str) -> Option<SocketAddr> {
     url.strip_prefix("https://")?.parse().ok()
+}
+
+/// Whether something accepts connections at such a URL.
+pub(crate) async fn listens(url: &str) -> bool {
+    let address = url.rsplit_once("://").map_or(url, |(_, rest)| rest);
+    let connected = tokio::net::TcpStream::connect(address.trim_end_matches('/'));
+    matches!(
+        tokio::time::timeout(PROBE_TIMEOUT, connected).await,
+        Ok(Ok(_))
+    )
+}
+
+/// Whether something listens where the member should.
+pub(crate) async fn runs(member: &raft_store::Member) -> bool {
+    for url in &member.peer_urls {
+        if listens(url).await {
+            return true;
+        }
+    }
+    false
 }
 
 /// The member's settings from the flags.

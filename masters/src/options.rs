@@ -12,6 +12,7 @@ pub struct Options {
     pub join: Option<String>,
     pub token: Option<String>,
     pub disable_agent: bool,
+    pub disable_local_storage: bool,
     /// The cluster settings that the flags name.
     pub settings: Values,
     /// Whether a new cluster uses IPv6 if the flags name no address range.

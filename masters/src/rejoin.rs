@@ -15,6 +15,7 @@ use super::staging::{self, Staging};
 use crate::Options;
 use crate::data_dir::DATA_DIR;
 use crate::join_token::JoinToken;
+use crate::settings::LastStart;
 
 /// The request, below `DATA_DIR/server`.
 pub const FILE: &str = "rejoin.json";
@@ -62,6 +63,7 @@ pub async fn carry_out(
         let Request { url, token } = serde_json::from_slice(&request)?;
         let staging = Staging::begin(server)?;
         let joined = join::join(options, &url, &token.parse()?, &staging.path(), member).await?;
+        LastStart::Joined.write(&staging.path())?;
         anyhow::Ok((staging, joined))
     };
     let joined = joined.await.or_else(|error| cancel(server).and(Err(error)));

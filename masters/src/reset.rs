@@ -5,17 +5,20 @@
 
 pub(super) mod record;
 
+use std::fs::File;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
 use raft_store::{Member, NewCluster, RestoreOptions, StoppedMember};
 use rand::Rng;
 
 use super::bundle::Bundle;
+use super::member::{PROBE_TIMEOUT, socket_address};
 use super::staging::{self, Staging};
-use super::{fencing, rejoin, server_token, stored_keys};
+use super::{copy, fencing, rejoin, server_token, settings, stored_keys};
 use crate::join_token::JoinToken;
 use record::{Former, Record, next_revision};
 
@@ -28,6 +31,7 @@ pub fn reset(server: &Path) -> Result<PathBuf> {
     let store = server.join(STORE);
     let current = StoppedMember::open(&store)?;
     fencing::refuse_reset(server, current.cluster_id())?;
+    refuse_clone(&current.own())?;
     drop(current);
     let aside = staging::copy_aside(server, STORE)?;
     let current = StoppedMember::open(&store)?;
@@ -48,7 +52,69 @@ pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
         bundle.add_root_keys(server)?;
     }
     let formers = formers(&restored)?;
-    found(restored, own, &formers, 0, Vec::new())
+    // The first is the restored member itself. An import has no second.
+    let original = formers.get(1).filter(|original| !original.had(&own));
+    if original.is_some() {
+        tracing::warn!(
+            "no master of the snapshot had this name or address: this cluster is a copy, and leaves the original alone"
+        );
+    }
+    let settings = settings::restored(
+        server,
+        restored.get(&settings::KEY)?,
+        original.map(Former::peer_urls),
+    )?;
+    let puts = Vec::from_iter(settings.map(|value| (settings::KEY, value)));
+    found(restored, own, &formers, 0, puts)
+}
+
+/// This master is stopped, so whatever responds at its address may be the machine that it was cloned from. A reset of the clone
+/// would stop all masters of the original.
+fn refuse_clone(own: &Member) -> Result<()> {
+    for address in own.peer_urls.iter().filter_map(|url| socket_address(url)) {
+        ensure!(
+            TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_err(),
+            "this data belongs to the master {} at {address}, where another process responds: stop that first. To test a backup on \
+             a clone of a master, restore it into an empty --data-dir",
+            own.name
+        );
+    }
+    Ok(())
+}
+
+/// Makes `store` a cluster of one from a snapshot, or from the directory of a member that does not run.
+fn unpack(source: &Path, store: &Path) -> Result<()> {
+    if !source.is_dir() {
+        return raft_store::restore(source, &only_member(store))
+            .map_err(|error| anyhow!(health::describe(&error)));
+    }
+    let name = source.display();
+    let candidates = ["", STORE, "witness/store"].map(|below| source.join(below));
+    let found = candidates
+        .iter()
+        .find(|folder| folder.join("store.json").is_file());
+    let found = found.with_context(|| {
+        format!("{name} holds no datastore: give a snapshot file, or DATA_DIR/witness of a witness")
+    })?;
+    let lock = File::open(found.join("LOCK")).ok();
+    ensure!(
+        lock.iter().all(|lock| lock.try_lock_shared().is_ok()),
+        "{name} is in use: stop the witness first"
+    );
+    staging::copy(found, store).with_context(|| format!("cannot copy {name}"))?;
+    ensure!(
+        raft_store::force_new_cluster(store)?,
+        "{name} is the datastore of a single master: put it at DATA_DIR/server/store, and run `xebec cluster reset`"
+    );
+    Ok(())
+}
+
+/// What a restore has done.
+pub struct Restored {
+    /// Where the old data is.
+    pub aside: Option<PathBuf>,
+    /// The snapshot's members, if the next start compares this master with them to decide whether the cluster is a copy.
+    pub former_members: Vec<Member>,
 }
 
 /// A snapshot that is unpacked beside the store that it will replace. The master may run until the commit.
@@ -58,6 +124,9 @@ pub struct Restore {
     bundle: Bundle,
     /// Whether the machine has the keys of the snapshot's cluster.
     is_same_cluster: bool,
+    /// Whether the snapshot was taken of a copy.
+    is_of_copy: bool,
+    members: Vec<Member>,
 }
 
 impl Restore {
@@ -66,9 +135,17 @@ impl Restore {
         let staging = Staging::begin(server)?;
         staging::check_movable(server, STORE)?;
         let store = staging.path().join(STORE);
-        raft_store::restore(snapshot, &only_member(&store))
-            .map_err(|error| anyhow!(health::describe(&error)))?;
-        let encrypted = StoppedMember::open(&store)?.get(stored_keys::KEY)?;
+        unpack(snapshot, &store)?;
+        let restored = StoppedMember::open(&store)?;
+        let encrypted = restored.get(stored_keys::KEY)?;
+        let members = restored
+            .predecessor()?
+            .map(|former| former.members)
+            .unwrap_or_default();
+        let settings = restored
+            .get(&settings::KEY)?
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        let is_of_copy = settings.is_some_and(|record: settings::Record| record.original.is_some());
         let own_token = server_token::read(server).unwrap_or_default();
         let by_own = own_token.map(|own| stored_keys::open_bundle(encrypted.clone(), &own));
         let (bundle, is_same_cluster) = match (by_own, token) {
@@ -87,28 +164,37 @@ impl Restore {
             staging,
             bundle,
             is_same_cluster,
+            is_of_copy,
+            members,
         })
     }
 
-    /// Replaces the store of the master, which must be stopped. Returns where the old one is.
-    pub fn commit(self) -> Result<Option<PathBuf>> {
+    /// Replaces the store of the master, which must be stopped.
+    pub fn commit(mut self) -> Result<Restored> {
         let mut outdated = vec![fencing::FILE, rejoin::FILE, super::join::FILE];
-        if self.is_same_cluster {
+        // Another test of a backup keeps nothing of the last one.
+        let is_new_copy = copy::is_copy(&self.server) && !self.is_of_copy;
+        if self.is_same_cluster && !is_new_copy {
             self.bundle.add_root_keys(&self.server)?;
             // Without one that can be read, the start does this with what the snapshot knows.
             if let Ok(current) = StoppedMember::open(&self.server.join(STORE)) {
                 self.succeed(&current)?;
+                self.members.clear();
             }
         } else {
             self.bundle.write(&self.staging.path())?;
-            outdated.push("admin.kubeconfig");
+            outdated.extend(["admin.kubeconfig", settings::last_start::FILE, copy::FILE]);
         }
-        self.staging.commit(&outdated)
+        Ok(Restored {
+            aside: self.staging.commit(&outdated)?,
+            former_members: self.members,
+        })
     }
 
-    /// Uses what the replaced store knows: its members, its revision, and newer keys.
+    /// Uses what the replaced store knows: its members, its revision, and newer keys and settings.
     fn succeed(&self, current: &StoppedMember) -> Result<()> {
         fencing::refuse_reset(&self.server, current.cluster_id())?;
+        refuse_clone(&current.own())?;
         let restored = StoppedMember::open(&self.staging.path().join(STORE))?;
         let mut all = formers(&restored)?;
         all.extend(formers(current)?);
@@ -117,6 +203,11 @@ impl Restore {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
             let encrypted = stored_keys::encrypted(&self.server, &Bundle::read(&self.server)?)?;
             puts.push((Bytes::from_static(stored_keys::KEY), encrypted));
+            puts.extend(
+                current
+                    .get(&settings::KEY)?
+                    .map(|value| (settings::KEY, value)),
+            );
         }
         found(restored, current.own(), &all, current.revision(), puts)
     }
@@ -179,11 +270,6 @@ fn found(
         left_out = ?record.unaware,
         "this master's store is a new cluster of one; its revision was raised, so that all watches start over"
     );
-    // An import has no predecessor.
-    if record.replaces.is_empty() && formers.len() > 1 {
-        tracing::warn!(
-            "no master of the snapshot had this name or address: this cluster is a copy, and stops none of them"
-        );
-    }
+
     Ok(())
 }

@@ -1,7 +1,10 @@
 //! Where masters keep the cluster's settings. A start whose flags change them writes them to the store, and every master follows
 //! the store. `cluster.json` is a copy for what precedes the quorum, and all there is until the first change.
 
-use std::collections::BTreeMap;
+mod api;
+pub(crate) mod last_start;
+mod record;
+
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -11,20 +14,23 @@ use anyhow::{Context, Result, bail, ensure};
 use atomic_file::write_private;
 use bytes::Bytes;
 use cluster_settings::{ClusterSettings, Values};
-use raft_store::{
-    Compare, CompareOp, CompareTarget, Error, KeyRange, PutRequest, RangeRequest, RequestOp, Store,
-    TxnRequest, WatchRequest,
-};
-use serde::{Deserialize, Serialize};
+use health::Check;
+use jiff::Timestamp;
+use raft_store::{Error, KeyRange, Store, WatchRequest};
 use tokio::sync::watch;
 
 use super::Versions;
 use crate::Options;
 use crate::version::Version;
+use crate::{copy, json_key};
+pub use api::{Api, Listing, PATH};
+pub(crate) use last_start::LastStart;
+use record::Start;
+pub use record::{Change, Record, Setting};
 
 /// The copy below `DATA_DIR/server`.
 pub const FILE: &str = "cluster.json";
-const KEY: Bytes = Bytes::from_static(b"/xebec/settings");
+pub(crate) const KEY: Bytes = Bytes::from_static(b"/xebec/settings");
 /// Earlier masters neither follow a change nor know the second family.
 const CHANGES_SINCE: Version = Version::new(0, 3, 0);
 /// The wait after a call of the store that failed.
@@ -32,13 +38,6 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// The cluster's settings, kept current.
 pub type Current = watch::Receiver<ClusterSettings>;
-
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct Stored {
-    settings: ClusterSettings,
-    /// By master: the changeable flags of its last start, if it had any.
-    flags: BTreeMap<String, Values>,
-}
 
 /// The settings as far as the file and the flags tell, before the store is asked. Refuses flags that are wrong.
 pub fn expected(options: &Options) -> Result<ClusterSettings> {
@@ -80,7 +79,11 @@ fn check_node_addresses(options: &Options, settings: &ClusterSettings) -> Result
 /// Refuses a master whose flags contradict the cluster, before it becomes a member.
 pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
     if let Some(settings) = read(server)? {
-        settings.with_flags(flags, &Values::new())?;
+        let wanted = settings.with_flags(flags, &Values::new())?;
+        ensure!(
+            wanted.service_cidrs == settings.service_cidrs,
+            "--cluster-cidr, --service-cidr: a joining master cannot add an address family; add it on a running master first"
+        );
     }
     Ok(())
 }
@@ -92,31 +95,126 @@ pub async fn decide(
     name: &str,
     saved: ClusterSettings,
     versions: &Versions,
-) -> Result<ClusterSettings> {
-    let flags = options.settings.clone();
-    loop {
-        let (revision, held) = stored(store).await?.unzip();
-        let held = held.unwrap_or_else(|| Stored {
-            settings: saved.clone(),
-            flags: BTreeMap::new(),
-        });
-        let mut new = held.clone();
-        let before = new.flags.remove(name).unwrap_or_default();
-        new.settings = held.settings.with_flags(&flags, &before)?;
-        let own = Some(ClusterSettings::changeable(&flags)).filter(|own| !own.is_empty());
-        new.flags.extend(own.map(|own| (name.to_owned(), own)));
-        if new.settings != held.settings {
-            let changed = differing(&held.settings, &new.settings);
+) -> Result<Record> {
+    let server = options.data_dir.join("server");
+    let start = Start {
+        name,
+        flags: &options.settings,
+        disable_local_storage: options.disable_local_storage,
+        last: &LastStart::read(&server),
+    };
+    let apply_flags = |record: &mut Record| {
+        let before = record.settings.clone();
+        record.start(&start, Timestamp::now())?;
+        if record.settings != before {
             if let Some(why) = versions.require(&CHANGES_SINCE, "changes of the network") {
-                bail!("{changed}: {why}");
+                bail!("{}: {why}", differing(&before, &record.settings));
             }
-            check_node_addresses(options, &new.settings)?;
-            tracing::info!(changed, "this master's flags change the cluster's settings");
+            check_node_addresses(options, &record.settings)?;
         }
-        if new == held || put(store, &new, revision.unwrap_or(0)).await? {
-            warn_about_stale_flags(&new.settings, &flags);
-            return Ok(new.settings);
+        Ok(())
+    };
+    let record = match update(store, &saved, apply_flags).await {
+        // The API must start, so that objects can be deleted.
+        Err(error) if matches!(error.downcast_ref(), Some(Error::NoSpace)) => {
+            tracing::warn!(
+                "the store is out of space: changed flags of cluster settings take effect at this master's next start"
+            );
+            return update(store, &saved, |_| Ok(())).await;
         }
+        record => record?,
+    };
+    warn_about_stale_flags(&record.settings, start.flags);
+    if record
+        .original
+        .as_ref()
+        .is_some_and(|original| !original.is_detached)
+    {
+        copy::detach(store).await?;
+        update(store, &saved, |record| {
+            if let Some(original) = &mut record.original {
+                original.is_detached = true;
+            }
+            Ok(())
+        })
+        .await?;
+    }
+    copy::mark(&server, record.original.is_some())?;
+    let ran = LastStart::Ran {
+        flags: ClusterSettings::changeable(start.flags),
+        disable_local_storage: start.disable_local_storage,
+    };
+    if let Err(error) = ran.write(&server) {
+        tracing::warn!(%error, "failed to record this start: the next one may not notice a changed flag of a cluster setting");
+    }
+    Ok(record)
+}
+
+/// Changes the record in the store, which begins with the `saved` settings.
+async fn update(
+    store: &Store,
+    saved: &ClusterSettings,
+    change: impl Fn(&mut Record) -> Result<()>,
+) -> Result<Record> {
+    loop {
+        let held = json_key::get(store, KEY).await?;
+        let (revision, held) = held.unwrap_or_else(|| (0, Record::new(saved.clone())));
+        let mut new = held.clone();
+        change(&mut new)?;
+        if new == held || json_key::put(store, KEY, revision, &new).await? {
+            if new.settings != held.settings {
+                tracing::info!(
+                    changed = differing(&held.settings, &new.settings),
+                    "changed the cluster's settings"
+                );
+            }
+            return Ok(new);
+        }
+    }
+}
+
+/// The value of [`KEY`] after a restore that had no readable store to replace. `stored` is the snapshot's value. `original` has
+/// the peer URLs of the snapshot's members if the new cluster is a copy.
+pub(crate) fn restored(
+    server: &Path,
+    stored: Option<Bytes>,
+    original: Option<Vec<String>>,
+) -> Result<Option<Bytes>> {
+    let saved = read(server)?;
+    let mut record: Record = match (stored, &saved) {
+        (Some(json), _) => {
+            serde_json::from_slice(&json).context("the stored settings are damaged")?
+        }
+        (None, Some(saved)) => Record::new(saved.clone()),
+        (None, None) => return Ok(None),
+    };
+    let has_run = matches!(LastStart::read(server), LastStart::Ran { .. });
+    match saved.filter(|_| has_run && original.is_none() && !copy::is_copy(server)) {
+        Some(saved) => record.keep(saved, Timestamp::now()),
+        None => LastStart::Restored.write(server)?,
+    }
+    if let Some(peer_urls) = original {
+        record.become_copy(peer_urls, Timestamp::now());
+    }
+    Ok(Some(serde_json::to_vec(&record)?.into()))
+}
+
+/// A copy fails its check only if it lacks an address at which clients of the original would look for it.
+fn report_copy(record: &Record, check: &Check) {
+    let addresses = record
+        .original
+        .iter()
+        .flat_map(|original| &original.addresses);
+    let flags = Vec::from_iter(addresses.map(|(flag, value)| format!("--{flag} {value}")));
+    match flags.is_empty() {
+        true => check.pass(),
+        false => check.fail_with_fix(
+            format_args!(
+                "this cluster is a copy, and leaves {} to the original",
+                flags.join(" and ")
+            ),
+            "none in a test of a backup; if the original is lost, run `xebec cluster promote`",
+        ),
     }
 }
 
@@ -125,7 +223,7 @@ fn warn_about_stale_flags(settings: &ClusterSettings, flags: &Values) {
     if let Some(wanted) = wanted.ok().filter(|wanted| wanted != settings) {
         tracing::warn!(
             flags = differing(settings, &wanted),
-            "these flags have no effect, because another master's have changed the settings since: give all masters the same"
+            "these flags have no effect, because the cluster has other settings: `xebec cluster settings` shows and changes them"
         );
     }
 }
@@ -140,8 +238,13 @@ fn differing(a: &ClusterSettings, b: &ClusterSettings) -> String {
 }
 
 /// Takes over every change, as long as the store goes on.
-pub async fn follow(store: Store, server: PathBuf, current: watch::Sender<ClusterSettings>) {
-    while let Err(error) = follow_once(&store, &server, &current).await {
+pub async fn follow(
+    store: Store,
+    server: PathBuf,
+    current: watch::Sender<ClusterSettings>,
+    copy_check: Check,
+) {
+    while let Err(error) = follow_once(&store, &server, &current, &copy_check).await {
         if matches!(error.downcast_ref(), Some(Error::Stopped)) {
             return;
         }
@@ -155,6 +258,7 @@ async fn follow_once(
     store: &Store,
     server: &Path,
     current: &watch::Sender<ClusterSettings>,
+    copy_check: &Check,
 ) -> Result<()> {
     let mut changes = store.watch(WatchRequest {
         range: KeyRange::single(KEY),
@@ -162,43 +266,15 @@ async fn follow_once(
     })?;
     loop {
         // Read after the watch has begun, so that none is missed.
-        if let Some((_, Stored { settings, .. })) = stored(store).await? {
+        if let Some((_, record)) = json_key::get::<Record>(store, KEY).await? {
+            report_copy(&record, copy_check);
+            let settings = record.settings;
             current.send_if_modified(|held| std::mem::replace(held, settings.clone()) != settings);
             save(&settings, server)?;
+            copy::mark(server, record.original.is_some())?;
         }
         ensure!(changes.next().await.is_ok(), "the watch ended");
     }
-}
-
-/// With the revision of their last change.
-async fn stored(store: &Store) -> Result<Option<(i64, Stored)>> {
-    let request = RangeRequest {
-        range: KeyRange::single(KEY),
-        ..RangeRequest::default()
-    };
-    let Some(kv) = store.range(request).await?.kvs.into_iter().next() else {
-        return Ok(None);
-    };
-    let stored = serde_json::from_slice(&kv.value).context("the stored settings are damaged")?;
-    Ok(Some((kv.mod_revision, stored)))
-}
-
-/// False if another master has written since `revision`.
-async fn put(store: &Store, stored: &Stored, revision: i64) -> Result<bool> {
-    let request = TxnRequest {
-        compare: vec![Compare {
-            range: KeyRange::single(KEY),
-            op: CompareOp::Equal,
-            target: CompareTarget::ModRevision(revision),
-        }],
-        success: vec![RequestOp::Put(PutRequest {
-            key: KEY,
-            value: serde_json::to_vec(stored)?.into(),
-            ..PutRequest::default()
-        })],
-        ..TxnRequest::default()
-    };
-    Ok(store.with_reserve().txn(request).await?.succeeded)
 }
 
 /// Keeps them for the next start, and for masters that join.

@@ -159,7 +159,8 @@ pub fn copy_aside(server: &Path, name: &str) -> Result<PathBuf> {
     Ok(aside)
 }
 
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+/// Copies the directory of a store, durably.
+pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     private_folder(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;

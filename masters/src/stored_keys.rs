@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use pki::{Pki, RotatedFiles};
 use raft_store::{
-    Compare, CompareOp, CompareTarget, Config, KeyRange, KeyValue, PutRequest, RangeRequest,
-    RequestOp, Store, TxnRequest, WatchRequest,
+    Compare, CompareOp, CompareTarget, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp,
+    StoppedMember, Store, TxnRequest, WatchRequest,
 };
 
 use super::bundle::Bundle;
@@ -136,7 +136,7 @@ async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> 
 }
 
 async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
-    let Some(kv) = read(store, false).await? else {
+    let Some(kv) = read(store).await? else {
         return Ok(None);
     };
     let token = server_token::read_or_create(server)?;
@@ -177,10 +177,10 @@ pub fn encrypted(server: &Path, bundle: &Bundle) -> Result<Bytes> {
     Ok(encryption::encrypt(&token.bootstrap.secret, &bundle.to_json())?.into())
 }
 
-async fn read(store: &Store, serializable: bool) -> Result<Option<KeyValue>> {
+async fn read(store: &Store) -> Result<Option<KeyValue>> {
     let request = RangeRequest {
         range: KeyRange::single(Bytes::from_static(KEY)),
-        serializable,
+
         ..RangeRequest::default()
     };
     let response = store.range(request).await?;
@@ -188,11 +188,9 @@ async fn read(store: &Store, serializable: bool) -> Result<Option<KeyValue>> {
 }
 
 /// Takes the keys out of the store in `server` and writes them as files, where they are missing.
-pub async fn recover(server: &Path, token: &JoinToken) -> Result<()> {
-    let store = Store::open(Config::new(server.join("store"))).await?;
-    let encrypted = read(&store, true).await;
-    store.shutdown().await;
-    let bundle = open_bundle(encrypted?.map(|kv| kv.value), token)?;
+pub fn recover(server: &Path, token: &JoinToken) -> Result<()> {
+    let encrypted = StoppedMember::open(&server.join("store"))?.get(KEY)?;
+    let bundle = open_bundle(encrypted, token)?;
     // All or none: a CA without its key would keep this from being tried again.
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;

@@ -80,6 +80,7 @@ impl ServerArgs {
             join: self.join.clone(),
             token: self.token.clone(),
             disable_agent: self.disable_agent,
+            disable_local_storage: self.disable.contains(&Component::LocalStorage),
             settings: self.settings(),
             suggests_ipv6: self.suggests_ipv6(),
             node_addresses: node_addresses.collect(),

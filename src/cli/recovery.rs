@@ -1,4 +1,4 @@
-//! The flags of `xebec cluster`: restore, reset and rejoin.
+//! The flags of `xebec cluster`: settings, restore, reset and rejoin.
 
 use std::path::PathBuf;
 
@@ -18,11 +18,17 @@ pub struct RecoveryArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum RecoveryCommand {
+    /// Show the settings of the whole cluster and where each came from, or change them. No master restarts.
+    Settings(SettingsArgs),
+    /// Make a restored copy the cluster itself: it takes the original's --api-vip and pool, and uploads snapshots.
+    ///
+    /// Refuses while a member of the original responds.
+    Promote,
     /// Restore the cluster from a snapshot, with this master as its only member.
     ///
     /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Restore {
-        /// Snapshot file of a master. With --etcd-s3, its name in the bucket, or `latest`.
+        /// Snapshot file of a master, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in the bucket, or `latest`.
         file: PathBuf,
         /// Server token of the snapshot's cluster, if this machine does not have it in DATA_DIR/server/token. Prefer the
         /// environment variable to the flag.
@@ -44,4 +50,27 @@ pub enum RecoveryCommand {
         #[arg(long)]
         token: Option<String>,
     },
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct SettingsArgs {
+    /// Change a setting. It has the name and the syntax of its flag of `xebec server`. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    pub set: Vec<(String, String)>,
+    /// Return a setting to its default. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub unset: Vec<String>,
+    /// Output format.
+    #[arg(long, short, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json"])]
+    pub output: String,
+    /// Kubeconfig of the cluster [default: the master's admin kubeconfig].
+    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
+    pub kubeconfig: Option<PathBuf>,
+}
+
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text
+        .split_once('=')
+        .ok_or("expected NAME=VALUE, such as network-backend=vxlan")?;
+    Ok((name.to_owned(), value.to_owned()))
 }

@@ -1,5 +1,7 @@
 //! `xebec cluster`: restore, reset and rejoin, each as one command on a master.
 
+mod settings;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -18,7 +20,10 @@ const TOKEN_TTL: &str = "1h";
 
 pub async fn run(args: RecoveryArgs) -> Result<()> {
     let master = LocalMaster::find(args.data_dir.as_deref())?;
+    let cluster = ClusterArgs::at(&master.data_dir);
     match args.command {
+        RecoveryCommand::Settings(args) => return settings::run(cluster, args).await,
+        RecoveryCommand::Promote => return settings::promote(&cluster).await,
         RecoveryCommand::Restore { file, token, s3 } => {
             let prepared = prepare(&master, file, parse(token)?, &s3).await;
             restore(&master, prepared.context("nothing was restored")?).await?;
@@ -73,9 +78,10 @@ async fn prepare(
 
 async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
     let commit = move || {
-        let aside = prepared.commit()?;
+        let restored = prepared.commit()?;
         println!("The snapshot is restored, and this master is the cluster's only one.");
-        print_next_steps(aside.as_deref());
+        print_next_steps(restored.aside.as_deref());
+        explain_copy(&restored.former_members);
         Ok(())
     };
     master.while_stopped(commit).await
@@ -100,6 +106,25 @@ fn print_next_steps(aside: Option<&Path>) {
         );
     }
     println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
+    println!(
+        "A witness is left out too: delete its DATA_DIR/witness, and join it with a new token."
+    );
+}
+
+/// Only the master's start knows its name and address.
+fn explain_copy(former: &[raft_store::Member]) {
+    if former.is_empty() {
+        return;
+    }
+    println!(
+        "This master replaces the original cluster if it has one of these names or addresses:"
+    );
+    for member in former {
+        println!("  {} {}", member.name, member.peer_urls.join(","));
+    }
+    println!(
+        "Otherwise it runs a copy, which leaves the original's masters, nodes, --api-vip, pool and bucket alone."
+    );
 }
 
 async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<JoinToken>) -> Result<()> {

@@ -251,19 +251,14 @@ async fn start(
     notify_of_reset(args, identified, &store, &tls, lifetime);
     let front = etcd_front(args, identified, &store, tls, lifetime).await?;
     let (name, health) = (&identified.node_name, &identified.health);
-    monitor_disk(&store, server, health, lifetime);
+    monitor_disk(&store, args, health, lifetime);
     await_quorum(&store, health).await;
+    masters::clear_obsolete_alarms(&store, args.quota.bytes()).await;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
-    let settings = settings::decide(
-        &store,
-        &args.master_options(),
-        name,
-        opened.settings,
-        &versions,
-    )
-    .await?;
-    let settings = follow_settings(&store, server, settings, health, lifetime);
+    let options = args.master_options();
+    let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
+    let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = masters::watch_heartbeats(store.clone(), health);
     let node_shutdown = node::Shutdown::on_master(living.clone());
     let schedule = args.snapshots.options(identified.bucket.clone());
@@ -278,19 +273,17 @@ async fn start(
         store: store.clone(),
         server: server.to_owned(),
     };
-    let certificates = masters::CertificatesApi {
-        store: store.clone(),
-        server: server.to_owned(),
-        pki: pki.clone(),
-    };
+    let extensions = extension.into_extensions(settings.clone());
+    let mut config = control_plane_config(args, identified, &settings, store.status().cluster_id);
+    config.local_storage &= !record.disable_local_storage;
     let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
     let control_plane = ControlPlane::start(
-        control_plane_config(args, identified, &settings, store.status().cluster_id),
+        config,
         pki.clone(),
         Arc::new(embedded),
         leadership(&store),
         living.clone(),
-        vec![Arc::new(extension), Arc::new(certificates)],
+        extensions,
     )
     .await?;
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
@@ -402,9 +395,15 @@ async fn await_quorum(store: &Store, health: &Health) {
     check.pass();
 }
 
-fn monitor_disk(store: &Store, server: &Path, health: &Health, lifetime: &Lifetime) {
+fn monitor_disk(store: &Store, args: &ServerArgs, health: &Health, lifetime: &Lifetime) {
     let stop = lifetime.shutdown.clone();
-    let monitor = masters::monitor_disk(store.clone(), server.to_owned(), health.clone(), stop);
+    let monitor = masters::monitor_disk(
+        store.clone(),
+        args.data_dir.join("server"),
+        args.quota.bytes(),
+        health.clone(),
+        stop,
+    );
     lifetime.tasks.spawn(monitor);
 }
 
@@ -430,7 +429,9 @@ fn follow_settings(
 ) -> settings::Current {
     let (sender, current) = watch::channel(settings);
     let (store, server) = (store.clone(), server.to_owned());
-    let follow = move || settings::follow(store.clone(), server.clone(), sender.clone());
+    let copy = health.check("restored-copy", "");
+    let follow =
+        move || settings::follow(store.clone(), server.clone(), sender.clone(), copy.clone());
     let check = health.check("master-settings", TASK_FIX);
     lifetime
         .tasks

@@ -4,10 +4,11 @@ mod list;
 mod of_master;
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::TryStreamExt;
+use masters::copy;
 use raft_store::{RestoreOptions, SnapshotStatus};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -31,6 +32,9 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
         SnapshotCommand::List(args) => list::run(*args).await,
         SnapshotCommand::Status(args) => {
             let status = backups::status(&args.file)?;
+            if matches!(args.write_out, WriteOut::Simple) && std::io::stdout().is_terminal() {
+                eprintln!("hash, revision, total keys, total size");
+            }
             // Whoever reads it may have gone.
             let _ = writeln!(std::io::stdout().lock(), "{}", show(&args, status));
             Ok(())
@@ -64,8 +68,13 @@ async fn save(given: SaveArgs) -> Result<()> {
         println!("{}", file.display());
     }
     if (given.file.is_none() || given.s3.is_given())
-        && let Some(bucket) = LocalMaster::find(given.data_dir.as_deref())?.bucket(&given.s3)?
+        && let master = LocalMaster::find(given.data_dir.as_deref())?
+        && let Some(bucket) = master.bucket(&given.s3)?
     {
+        if copy::is_copy(&master.server()) && !given.s3.names_storage() {
+            eprintln!("warning: {}", copy::NO_UPLOAD);
+            return Ok(());
+        }
         bucket.upload(file).await?;
         eprintln!("Uploaded to {bucket}");
     }

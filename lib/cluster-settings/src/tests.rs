@@ -117,3 +117,9 @@ fn what_0_2_accepted_still_starts() {
     let after = cluster.with_flags(&values(stored), &Values::new());
     assert_eq!(after, Ok(cluster));
 }
+
+#[test]
+fn every_setting_in_use_blocks_a_rollback_to_0_2() {
+    let settings = new("cluster-domain=a disable=coredns network-backend=auto").unwrap();
+    assert_eq!(joined(settings.unknown_to_0_2()), "disable");
+}

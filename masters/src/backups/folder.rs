@@ -9,6 +9,8 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
+/// The whole name of a snapshot that was taken on demand, which no retention deletes.
+pub const ON_DEMAND_NAME: &str = "on-demand-%Y-%m-%dT%H%M%S%.3fZ.snapshot";
 /// What follows the prefix.
 const NAME: &str = "%Y-%m-%dT%H%M%SZ.snapshot";
 
@@ -53,6 +55,17 @@ impl Folder {
         let mut files = self.list("")?.into_iter();
         let good = files.find(|(_, file)| raft_store::snapshot_status(file).is_ok());
         Ok(good.map(|(taken, _)| taken))
+    }
+
+    pub fn last_on_demand(&self) -> Result<Option<Timestamp>> {
+        let taken = |entry: std::fs::DirEntry| {
+            let time = DateTime::strptime(ON_DEMAND_NAME, entry.file_name().to_str()?).ok()?;
+            TimeZone::UTC.to_timestamp(time).ok()
+        };
+        Ok(std::fs::read_dir(&self.path)?
+            .flatten()
+            .filter_map(taken)
+            .max())
     }
 
     /// Makes the directory and clears what a crash left; returns the free bytes.
@@ -114,6 +127,12 @@ mod tests {
             assert_eq!(left, expect);
             assert_eq!(theirs.list("").unwrap().len(), 4);
             assert_eq!(ours.last_good().unwrap(), None);
+            std::fs::write(
+                ours.path.join(at(9).strftime(ON_DEMAND_NAME).to_string()),
+                "",
+            )
+            .unwrap();
+            assert_eq!(ours.last_on_demand().unwrap(), Some(at(9)));
         }
     }
 }

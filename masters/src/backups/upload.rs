@@ -1,5 +1,6 @@
 //! Copies a master's newest scheduled snapshot to the bucket, and prunes there. Local snapshots never wait for it.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -9,6 +10,7 @@ use tokio::sync::watch;
 
 use super::metrics::UPLOADS;
 use super::{Bucket, Folder, Report};
+use crate::copy;
 
 pub const FIX: &str = "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
 const RETRY: Duration = Duration::from_secs(60);
@@ -17,9 +19,15 @@ const RETRY: Duration = Duration::from_secs(60);
 pub async fn run(
     bucket: Bucket,
     folder: Folder,
+    server: PathBuf,
     mut report: watch::Receiver<Report>,
     check: Check,
 ) {
+    // A restore of `latest` would take the copy's snapshot for the original's.
+    while copy::is_copy(&server) {
+        check.fail_with_fix(copy::NO_UPLOAD, "in a test of a backup, remove --etcd-s3");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
     let [successes, failures] = ["success", "failure"].map(|result| UPLOADS.with([result]));
     loop {
         let latest = report.borrow().last_good;

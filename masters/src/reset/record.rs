@@ -47,6 +47,13 @@ pub struct Former {
 }
 
 impl Former {
+    pub fn peer_urls(&self) -> Vec<String> {
+        let members = self.members.iter();
+        members
+            .flat_map(|member| member.peer_urls.clone())
+            .collect()
+    }
+
     /// Whether this master takes a member's place. Otherwise it runs a copy, as in a test of a backup, and ends nothing.
     pub fn had(&self, own: &Member) -> bool {
         let at_own_url = |member: &Member| {
@@ -69,8 +76,7 @@ impl Record {
         };
         for former in formers.iter().filter(|former| former.had(own)) {
             new.replaces.insert(former.cluster);
-            let urls = former.members.iter().flat_map(|member| &member.peer_urls);
-            new.unaware.extend(urls.cloned());
+            new.unaware.extend(former.peer_urls());
             if let Some(earlier) = &former.record {
                 new.replaces.extend(&earlier.replaces);
                 new.unaware.extend(earlier.unaware.iter().cloned());

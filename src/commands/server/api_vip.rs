@@ -68,7 +68,8 @@ pub(super) fn check(args: &ServerArgs, advertised: IpAddr) -> Result<()> {
     };
     let master = Master::new(args, advertised);
     master.check_flags(vip)?;
-    match settings::saved_api_vip(&args.data_dir) == Some(vip) {
+    let is_copy = masters::copy::is_copy(&args.data_dir.join("server"));
+    match is_copy || settings::saved_api_vip(&args.data_dir) == Some(vip) {
         true => Ok(()),
         false => master.check_link(vip),
     }

@@ -107,6 +107,6 @@ fn address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {
 fn new_file(master: &LocalMaster) -> Result<PathBuf> {
     let folder = master.snapshot_dir();
     atomic_file::private_folder(&folder)?;
-    let time = Timestamp::now().strftime("%Y-%m-%dT%H%M%S%.3fZ");
-    Ok(folder.join(format!("on-demand-{time}.snapshot")))
+    let name = Timestamp::now().strftime(masters::backups::ON_DEMAND_NAME);
+    Ok(folder.join(name.to_string()))
 }

@@ -1,6 +1,7 @@
 //! What a cluster uses that an older version would ignore: one row each.
 
 use anyhow::{Result, ensure};
+use cluster_settings::ClusterSettings;
 use kube::Client;
 use serde_json::Value;
 
@@ -34,17 +35,6 @@ const FEATURES: [(Version, &str, Counts); 14] = [
 
 /// Where the cluster's settings are.
 const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps/xebec-config";
-/// Since when settings take effect. They are stored only if they differ from their defaults.
-const SETTINGS_SINCE: [(Version, &str); 8] = [
-    (V0_3, "api-vip"),
-    (V0_3, "node-cidr-mask-size-ipv4"),
-    (V0_3, "node-cidr-mask-size-ipv6"),
-    (V0_3, "network-backend"),
-    (V0_3, "disable-kube-proxy"),
-    (V0_3, "disable-network-policy"),
-    (V0_3, "service-node-port-range"),
-    (V0_3, "load-balancer-pool"),
-];
 
 fn has(object: &Value, field: &str) -> bool {
     object.pointer(field).is_some()
@@ -84,14 +74,10 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
     if is_lost(&V0_3) && member::list(client).await?.has_witness() {
         lost.push("a witness".to_owned());
     }
-    let flags = SETTINGS_SINCE
-        .into_iter()
-        .filter(|(since, _)| is_lost(since));
-    let mut flags = flags.map(|(_, flag)| flag).peekable();
-    if flags.peek().is_some() {
-        let settings = get(client, SETTINGS).await?;
-        let stored = flags.filter(|flag| has(&settings, &format!("/data/{flag}")));
-        lost.extend(stored.map(|flag| format!("--{flag}")));
+    if is_lost(&V0_3) {
+        let settings: ClusterSettings =
+            serde_json::from_value(get(client, SETTINGS).await?["data"].take())?;
+        lost.extend(settings.unknown_to_0_2().map(|flag| format!("--{flag}")));
     }
     ensure!(
         lost.is_empty(),

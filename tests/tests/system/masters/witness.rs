@@ -169,6 +169,32 @@ fn two_masters_and_a_witness_survive_the_loss_of_any_one() -> Result<()> {
     write(&first, "ConfigMap", "after-removal", "")
 }
 
+#[test]
+fn a_cluster_is_recovered_from_its_witness_and_the_token() -> Result<()> {
+    let mut first = master("first", Vec::new())?;
+    let witness = Witness::new()?;
+    let process = witness.start(&join_flags(&first, "witness")?)?;
+    witness.becomes_healthy()?;
+    write(&first, "Secret", "last", SECRET)?;
+    first.kill()?;
+    let server = first.data_dir().join("server");
+    let token = fs::read_to_string(server.join("token"))?;
+    fs::remove_dir_all(server)?;
+
+    let mut restore = Command::new(binary()?);
+    restore.args(["cluster", "restore", "--token", token.trim()]);
+    restore
+        .arg(witness.file(""))
+        .arg("--data-dir")
+        .arg(first.data_dir());
+    contains(&run(&mut restore, "")?.stderr, "stop the witness first")?;
+    process.kill()?;
+    contains(&run(&mut restore, "")?.ok()?, "A witness is left out")?;
+    first.spawn()?;
+    first.wait_ready()?;
+    contains(&first.kubectl()?.run("get secret last -o yaml")?, SECRET)
+}
+
 fn others_are_refused(master: &Cluster, join: &[String]) -> Result<()> {
     let other = Witness::new()?;
     fails_with(other.start(&[])?, "needs --join")?;

@@ -1,0 +1,99 @@
+//! Clears the store's alarms once their cause is gone. etcd leaves that to an operator; k3s does it when it starts.
+
+use std::time::Duration;
+
+use raft_store::{Alarm, AlarmKind, Store};
+use tokio::time::sleep;
+
+/// Also how much history is kept while the quota is used up.
+const PERIOD: Duration = Duration::from_secs(3);
+
+/// Who has raised an alarm.
+#[derive(Clone, Copy, Debug)]
+enum Owner {
+    Own,
+    Responding,
+    Down,
+    Removed,
+}
+
+/// Each master has its own quota, so it decides about its own alarm as long as it responds.
+fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
+    match (kind, owner) {
+        (_, Owner::Removed) => true,
+        (AlarmKind::NoSpace, Owner::Own | Owner::Down) => has_space,
+        _ => false,
+    }
+}
+
+/// A tenth must be free, or the next few writes would raise the alarm again. A quota of 0 is none.
+fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
+    quota_bytes == 0 || used_bytes < quota_bytes / 10 * 9
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn keep_clearing(store: &Store, quota_bytes: u64) {
+    loop {
+        let revision = store.revision();
+        sleep(PERIOD).await;
+        // Deleted objects count until their history is compacted.
+        if store.is_out_of_space()
+            && revision > store.compacted_revision()
+            && !has_space(store.status().db_size_in_use, quota_bytes)
+            && let Err(error) = store.compact(revision, true).await
+        {
+            tracing::debug!(%error, "failed to compact the store; retrying");
+        }
+        clear_obsolete(store, quota_bytes).await;
+    }
+}
+
+/// One round. A master runs it before the first write of its start.
+pub async fn clear_obsolete(store: &Store, quota_bytes: u64) {
+    for Alarm { member_id, kind } in store.known_alarms() {
+        let status = store.status();
+        let owner = match status.members.iter().find(|member| member.id == member_id) {
+            None => Owner::Removed,
+            Some(_) if member_id == status.member_id => Owner::Own,
+            Some(member) if crate::member::runs(member).await => Owner::Responding,
+            Some(_) => Owner::Down,
+        };
+        let has_space =
+            has_space(status.db_size_in_use, quota_bytes) && !store.disk_status().is_low;
+        if is_obsolete(kind, owner, has_space) {
+            match store.alarm_deactivate(member_id, kind).await {
+                Ok(_) => tracing::info!(
+                    ?kind,
+                    member = format!("{member_id:x}"),
+                    "cleared an alarm whose cause is gone"
+                ),
+                Err(error) => tracing::debug!(%error, "failed to clear an alarm; retrying"),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alarm_goes_with_its_cause() {
+        use AlarmKind::{Corrupt, NoSpace};
+        for (kind, owner, used, quota, expected) in [
+            (NoSpace, Owner::Own, 95, 100, false),
+            (NoSpace, Owner::Own, 80, 100, true),
+            (NoSpace, Owner::Own, 95, 0, true),
+            (NoSpace, Owner::Responding, 10, 100, false),
+            (NoSpace, Owner::Down, 10, 100, true),
+            (Corrupt, Owner::Down, 10, 100, false),
+            (Corrupt, Owner::Removed, 95, 100, true),
+        ] {
+            assert_eq!(
+                is_obsolete(kind, owner, has_space(used, quota)),
+                expected,
+                "{kind:?} of {owner:?} at {used} of {quota}"
+            );
+        }
+    }
+}

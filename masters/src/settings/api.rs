@@ -1,0 +1,123 @@
+//! The API under `/xebec/settings`: GET lists the settings, POST changes them, and POST at `promote` makes a copy the cluster itself.
+//! It is for administrators: no default role names the path.
+
+use anyhow::{Result, ensure};
+use api_machinery::Status;
+use api_server::{Extension, ExtensionRequest};
+use async_trait::async_trait;
+use cluster_settings::ClusterSettings;
+use http::Method;
+use jiff::Timestamp;
+use raft_store::Store;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Current, Record, Setting, update};
+use crate::member::{listens, socket_address};
+
+pub const PATH: &str = "/xebec/settings";
+
+/// The response to every request.
+#[derive(Serialize, Deserialize)]
+pub struct Listing {
+    pub settings: Vec<Setting>,
+    /// Whether this cluster is a copy of another.
+    pub copy: bool,
+}
+
+pub struct Api {
+    pub store: Store,
+    pub current: Current,
+}
+
+#[async_trait]
+impl Extension for Api {
+    fn path(&self) -> &'static str {
+        PATH
+    }
+
+    async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status> {
+        let user = &request.user.name;
+        let record = match (request.method, request.rest.trim_matches('/')) {
+            (&Method::GET, "") => self.update(|_| Ok(())).await,
+            (&Method::POST, "") => self.change(&request.body, user).await,
+            (&Method::POST, "promote") => self.promote(user).await,
+            (_, "" | "promote") => return Err(Status::method_not_allowed()),
+            _ => return Err(Status::no_such_path()),
+        };
+        let record = record.map_err(|error| match error.is::<raft_store::Error>() {
+            true => Status::service_unavailable(error.to_string()),
+            false => Status::bad_request(error.to_string()),
+        })?;
+        let members = self.store.status().members.into_iter();
+        let listing = Listing {
+            settings: record.describe(&Vec::from_iter(members.map(|member| member.name))),
+            copy: record.original.is_some(),
+        };
+        serde_json::to_value(listing).map_err(Status::internal_error)
+    }
+}
+
+impl Api {
+    async fn update(&self, change: impl Fn(&mut Record) -> Result<()>) -> Result<Record> {
+        let current = self.current.borrow().clone();
+        update(&self.store, &current, change).await
+    }
+
+    async fn change(&self, body: &[u8], user: &str) -> Result<Record> {
+        let change = serde_json::from_slice(body)?;
+        self.update(|record| {
+            record.change(&change, user, Timestamp::now())?;
+            self.check_addresses(&record.settings)
+        })
+        .await
+    }
+
+    async fn promote(&self, user: &str) -> Result<Record> {
+        let original = self.update(|_| Ok(())).await?.original;
+        let own = self.peer_urls();
+        for url in original
+            .map(|original| original.peer_urls)
+            .unwrap_or_default()
+        {
+            ensure!(
+                own.contains(&url) || !listens(&url).await,
+                "a member of the original cluster still responds at {url}: stop it first"
+            );
+        }
+        self.update(|record| {
+            record.promote(user, Timestamp::now())?;
+            self.check_addresses(&record.settings)
+        })
+        .await
+    }
+
+    fn peer_urls(&self) -> Vec<String> {
+        let members = self.store.status().members.into_iter();
+        members.flat_map(|member| member.peer_urls).collect()
+    }
+
+    /// Refuses settings that would take a member's own address away from it.
+    fn check_addresses(&self, settings: &ClusterSettings) -> Result<()> {
+        for member in self
+            .peer_urls()
+            .iter()
+            .filter_map(|url| socket_address(url))
+        {
+            let own = member.ip();
+            let is_in_pool = settings
+                .load_balancer_pool
+                .iter()
+                .any(|range| range.contains(&own));
+            ensure!(
+                !is_in_pool,
+                "load-balancer-pool: it contains {own}, the address of a master: choose unused addresses"
+            );
+            ensure!(
+                settings.api_vip != Some(own),
+                "api-vip: {own} is the address of a master: choose an unused address of its subnet"
+            );
+        }
+        Ok(())
+    }
+}

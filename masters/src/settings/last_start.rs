@@ -1,0 +1,44 @@
+//! What this machine remembers of its last start. Only a difference from that shows that an operator has changed a flag: the store
+//! knows masters by name, and cannot tell a changed flag from a replaced or reverted machine.
+
+use std::path::Path;
+
+use anyhow::Result;
+use cluster_settings::Values;
+use serde::{Deserialize, Serialize};
+
+/// Below `DATA_DIR/server`.
+pub const FILE: &str = "last-start.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum LastStart {
+    /// This master founds the cluster, or it last ran a version before 0.4.
+    #[default]
+    Unknown,
+    /// This master has joined, and has not run since.
+    Joined,
+    /// The cluster was restored on a machine that has not run in it.
+    Restored,
+    Ran {
+        flags: Values,
+        disable_local_storage: bool,
+    },
+}
+
+impl LastStart {
+    pub fn read(server: &Path) -> Self {
+        match std::fs::read(server.join(FILE)) {
+            // With a damaged file, the flags change nothing.
+            Ok(json) => serde_json::from_slice(&json).unwrap_or(Self::Joined),
+            Err(_) => Self::Unknown,
+        }
+    }
+
+    pub fn write(&self, server: &Path) -> Result<()> {
+        if Self::read(server) != *self {
+            atomic_file::write_private(&server.join(FILE), serde_json::to_vec(self)?)?;
+        }
+        Ok(())
+    }
+}

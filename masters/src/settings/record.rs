@@ -1,0 +1,273 @@
+//! The cluster's settings as the store holds them, and what may change them (ADR 0072). Pure.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_settings::{ClusterSettings, Invalid, Values, joined};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::LastStart;
+
+/// The settings with addresses that only one cluster can hold.
+const ADDRESSES: [&str; 2] = ["api-vip", "load-balancer-pool"];
+const DISABLE: &str = "disable";
+const LOCAL_STORAGE: &str = "local-storage";
+
+/// A master of 0.3 knows the first two fields, and drops the others when its flags change.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    pub settings: ClusterSettings,
+    /// By master: the changeable flags of its last start, if it had any.
+    flags: BTreeMap<String, Values>,
+    /// It is no part of `settings`, because nodes need not know it.
+    #[serde(default)]
+    pub disable_local_storage: bool,
+    /// By setting: who changed it last, and when.
+    #[serde(default)]
+    origins: Values,
+    /// Set while this cluster is a copy of another.
+    #[serde(default)]
+    pub original: Option<Original>,
+}
+
+/// What a copy knows of the cluster whose snapshot it was restored from.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Original {
+    pub peer_urls: Vec<String>,
+    /// The settings that the copy does without.
+    pub addresses: Values,
+    /// Whether the original's addresses have been removed from the copy's objects.
+    pub is_detached: bool,
+}
+
+/// One start of a master.
+pub struct Start<'a> {
+    pub name: &'a str,
+    pub flags: &'a Values,
+    pub disable_local_storage: bool,
+    pub last: &'a LastStart,
+}
+
+/// What `xebec cluster settings` asks to change.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Change {
+    pub set: Values,
+    /// These return to their defaults.
+    pub unset: BTreeSet<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    #[error("{name:?} is not a setting that can be changed; these are: {changeable}")]
+    NotChangeable { name: String, changeable: String },
+    #[error("{0} is both set and unset")]
+    Contradiction(String),
+    #[error("disable: {0:?} is not one of coredns, servicelb, local-storage")]
+    UnknownComponent(String),
+}
+
+/// One setting, as it is shown.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Setting {
+    pub name: String,
+    pub value: String,
+    pub origin: String,
+    /// By master: the value of a flag that is not in effect.
+    pub ignored_flags: Values,
+}
+
+impl Record {
+    pub fn new(settings: ClusterSettings) -> Self {
+        Self {
+            settings,
+            flags: BTreeMap::new(),
+            disable_local_storage: false,
+            origins: Values::new(),
+            original: None,
+        }
+    }
+
+    /// Applies the flags that an operator has added, changed or removed since this master's last start.
+    pub fn start(&mut self, start: &Start<'_>, now: Timestamp) -> Result<(), Invalid> {
+        let own = ClusterSettings::changeable(start.flags);
+        let recorded = self.flags.get(start.name).cloned().unwrap_or_default();
+        let is_edited = |flag: &String| {
+            own.get(flag) != recorded.get(flag)
+                && match start.last {
+                    LastStart::Unknown => true,
+                    LastStart::Joined => false,
+                    // A copy often has the configuration file of the original.
+                    LastStart::Restored
+                        if self.original.is_some() && ADDRESSES.contains(&flag.as_str()) =>
+                    {
+                        false
+                    }
+                    LastStart::Restored => own.contains_key(flag),
+                    LastStart::Ran { flags, .. } => own.get(flag) != flags.get(flag),
+                }
+        };
+        let (mut set, mut removed) = (start.flags.clone(), recorded.clone());
+        set.retain(|flag, _| !own.contains_key(flag) || is_edited(flag));
+        removed.retain(|flag, value| {
+            !own.contains_key(flag) && is_edited(flag) && self.is_in_effect(flag, value)
+        });
+
+        let before = self.values();
+        self.settings = self.settings.with_flags(&set, &removed)?;
+        match *start.last {
+            LastStart::Joined => {}
+            LastStart::Ran {
+                disable_local_storage,
+                ..
+            } if disable_local_storage == start.disable_local_storage => {}
+            LastStart::Ran { .. } => self.disable_local_storage = start.disable_local_storage,
+            _ => self.disable_local_storage |= start.disable_local_storage,
+        }
+        self.note_changes(&before, &format!("flags of {}", start.name), now);
+        match own.is_empty() {
+            true => self.flags.remove(start.name),
+            false => self.flags.insert(start.name.to_owned(), own),
+        };
+        Ok(())
+    }
+
+    /// Applies the command of `user`.
+    pub fn change(
+        &mut self,
+        change: &Change,
+        user: &str,
+        now: Timestamp,
+    ) -> Result<(), ChangeError> {
+        let before = self.values();
+        let changeable = ClusterSettings::changeable(&before);
+        for name in change.set.keys().chain(&change.unset).cloned() {
+            if !changeable.contains_key(&name) {
+                let changeable = Vec::from_iter(changeable.into_keys()).join(", ");
+                return Err(ChangeError::NotChangeable { name, changeable });
+            }
+            if change.set.contains_key(&name) && change.unset.contains(&name) {
+                return Err(ChangeError::Contradiction(name));
+            }
+        }
+        let disabled = change.set.get(DISABLE).map_or("", String::as_str);
+        let is_known = |name: &str| ["", "coredns", "servicelb", LOCAL_STORAGE].contains(&name);
+        if let Some(name) = disabled.split(',').find(|name| !is_known(name)) {
+            return Err(ChangeError::UnknownComponent(name.to_owned()));
+        }
+        let removed = change
+            .unset
+            .iter()
+            .map(|name| (name.clone(), String::new()));
+        self.settings = self.settings.with_flags(&change.set, &removed.collect())?;
+        if change.set.contains_key(DISABLE) || change.unset.contains(DISABLE) {
+            self.disable_local_storage = disabled.contains(LOCAL_STORAGE);
+        }
+        self.note_changes(&before, &format!("command of {user}"), now);
+        Ok(())
+    }
+
+    /// Replaces a snapshot's settings with those that the restoring master last knew.
+    pub fn keep(&mut self, settings: ClusterSettings, now: Timestamp) {
+        let before = self.values();
+        self.settings = settings;
+        self.note_changes(&before, "kept through a restore", now);
+    }
+
+    /// Gives up the addresses of the cluster whose members are at `peer_urls`.
+    pub fn become_copy(&mut self, mut peer_urls: Vec<String>, now: Timestamp) {
+        let before = self.values();
+        let mut addresses = Values::from(self.settings.clone());
+        addresses.retain(|flag, _| ADDRESSES.contains(&flag.as_str()));
+        if let Some(earlier) = self.original.take() {
+            peer_urls.extend(earlier.peer_urls);
+            addresses = earlier.addresses.into_iter().chain(addresses).collect();
+        }
+        self.settings.api_vip = None;
+        self.settings.load_balancer_pool.clear();
+        self.original = Some(Original {
+            peer_urls,
+            addresses,
+            is_detached: false,
+        });
+        self.note_changes(&before, "restore as a copy", now);
+    }
+
+    /// Makes a copy the cluster itself. It takes the original's addresses, unless it was given others.
+    pub fn promote(&mut self, user: &str, now: Timestamp) -> Result<(), ChangeError> {
+        let Some(Original { mut addresses, .. }) = self.original.take() else {
+            return Ok(());
+        };
+        let own = Values::from(self.settings.clone());
+        addresses.retain(|flag, _| !own.contains_key(flag));
+        self.change(
+            &Change {
+                set: addresses,
+                ..Change::default()
+            },
+            user,
+            now,
+        )
+    }
+
+    /// Every setting. Only the flags of the present `masters` are shown.
+    pub fn describe(&self, masters: &[String]) -> Vec<Setting> {
+        let (all, not_default) = (self.values(), Values::from(self.settings.clone()));
+        let changeable = ClusterSettings::changeable(&all);
+        let describe = |(name, value): (String, String)| {
+            let flag_of = |master: &String| {
+                Some((master.clone(), self.flags.get(master)?.get(&name)?.clone()))
+            };
+            let (agreeing, ignored_flags): (Values, Values) = masters
+                .iter()
+                .filter_map(flag_of)
+                .partition(|(_, given)| self.is_in_effect(&name, given));
+            let origin = match self.origins.get(&name) {
+                Some(origin) => origin.clone(),
+                None if !not_default.contains_key(&name) => "default".to_owned(),
+                None if !changeable.contains_key(&name) => "creation of the cluster".to_owned(),
+                None if agreeing.is_empty() => "flags of a former master".to_owned(),
+                None => format!("flags of {}", joined(agreeing.keys())),
+            };
+            Setting {
+                name,
+                value,
+                origin,
+                ignored_flags,
+            }
+        };
+        all.into_iter().map(describe).collect()
+    }
+
+    fn values(&self) -> Values {
+        let mut values = self.settings.all_values();
+        if let Some(disabled) = values
+            .get_mut(DISABLE)
+            .filter(|_| self.disable_local_storage)
+        {
+            *disabled = joined(disabled.split_terminator(',').chain([LOCAL_STORAGE]));
+        }
+        values
+    }
+
+    fn is_in_effect(&self, flag: &str, value: &str) -> bool {
+        let flags = Values::from([(flag.to_owned(), value.to_owned())]);
+        self.settings.with_flags(&flags, &Values::new()).as_ref() == Ok(&self.settings)
+    }
+
+    fn note_changes(&mut self, before: &Values, origin: &str, now: Timestamp) {
+        for (name, value) in self.values() {
+            if before.get(&name) != Some(&value) {
+                self.origins.insert(name, format!("{origin} at {now:.0}"));
+            }
+        }
+    }
+}

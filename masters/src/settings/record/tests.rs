@@ -1,0 +1,119 @@
+//! Which starts and commands change the settings.
+
+use super::*;
+
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+const VXLAN: &str = "network-backend=vxlan";
+const ROUTES: &str = "network-backend=routes";
+
+fn values(text: &str) -> Values {
+    let pairs = text
+        .split_whitespace()
+        .filter_map(|flag| flag.split_once('='));
+    pairs
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
+}
+
+fn cluster(flags: &str) -> Record {
+    Record::new(ClusterSettings::new(&values(flags), false).unwrap())
+}
+
+fn ran(flags: &str) -> LastStart {
+    LastStart::Ran {
+        flags: values(flags),
+        disable_local_storage: flags.contains(LOCAL_STORAGE),
+    }
+}
+
+fn start(record: &mut Record, last: &LastStart, flags: &str) {
+    let start = Start {
+        name: "a",
+        flags: &values(flags),
+        disable_local_storage: flags.contains(LOCAL_STORAGE),
+        last,
+    };
+    record.start(&start, NOW).unwrap();
+}
+
+#[test]
+fn only_an_operator_changes_a_setting() {
+    use LastStart::{Joined, Restored, Unknown};
+    #[rustfmt::skip]
+    let cases = [
+        // The cluster has VXLAN. The columns: flags that the store knows under this name, last start, flags now, result.
+        ("a flag is added", "", ran(""), ROUTES, ROUTES),
+        ("a flag is removed", VXLAN, ran(VXLAN), "", ""),
+        ("a flag is removed at the upgrade from 0.3", VXLAN, Unknown, "", ""),
+        ("a flag is given to a restore", VXLAN, Restored, ROUTES, ROUTES),
+        ("an ignored flag is removed", ROUTES, ran(ROUTES), "", VXLAN),
+        ("a master is replaced", VXLAN, Joined, "", VXLAN),
+        ("a master joins with an outdated flag", "", Joined, ROUTES, VXLAN),
+        ("a master is restored without flags", VXLAN, Restored, "", VXLAN),
+        ("a master is restored with its ignored flag", ROUTES, Restored, ROUTES, VXLAN),
+        ("a master is renamed", "", ran(ROUTES), ROUTES, VXLAN),
+        ("a whole machine is reverted", VXLAN, ran(""), "", VXLAN),
+        ("a data directory is reverted", ROUTES, ran(""), ROUTES, VXLAN),
+    ];
+    for (case, recorded, last, flags, expected) in cases {
+        let mut record = cluster(VXLAN);
+        record.flags.insert("a".into(), values(recorded));
+        // The start is killed before the machine records it, is repeated, and is followed by another.
+        for last in [&last, &last, &ran(flags)] {
+            start(&mut record, last, flags);
+            assert_eq!(record.settings, cluster(expected).settings, "{case}");
+        }
+    }
+}
+
+#[test]
+fn local_storage_stays_disabled_until_the_flag_is_removed() {
+    let mut record = cluster("");
+    for (last, flags, expected) in [
+        (LastStart::Unknown, LOCAL_STORAGE, true),
+        (LastStart::Joined, "", true),
+        (LastStart::Restored, "", true),
+        (ran(""), "", true),
+        (ran(LOCAL_STORAGE), "", false),
+    ] {
+        start(&mut record, &last, flags);
+        assert_eq!(record.disable_local_storage, expected, "{last:?}");
+    }
+}
+
+#[test]
+fn a_copy_has_no_addresses_until_it_is_promoted() {
+    let flags = "api-vip=192.0.2.9 load-balancer-pool=192.0.2.16/28 network-backend=vxlan";
+    let mut record = cluster(flags);
+    for _copy_of_a_copy in [false, true] {
+        record.become_copy(Vec::new(), NOW);
+        start(&mut record, &LastStart::Restored, flags);
+        start(&mut record, &ran(flags), flags);
+        assert_eq!(record.settings, cluster(VXLAN).settings);
+    }
+    record.promote("admin", NOW).unwrap();
+    assert_eq!(
+        (record.settings, record.original),
+        (cluster(flags).settings, None)
+    );
+}
+
+#[test]
+fn a_wrong_command_changes_nothing() {
+    for (set, unset, expected) in [
+        ("cluster-domain=a", "", "not a setting that can be changed"),
+        ("", "vip", "these are: api-vip, "),
+        (ROUTES, "network-backend", "both set and unset"),
+        ("disable=traefik", "", "not one of coredns"),
+        ("api-vip=10.42.0.1", "", "inside --cluster-cidr"),
+    ] {
+        let mut record = cluster(VXLAN);
+        let change = Change {
+            set: values(set),
+            unset: unset.split_whitespace().map(Into::into).collect(),
+        };
+        let error = record.change(&change, "admin", NOW).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+        assert_eq!(record, cluster(VXLAN));
+    }
+}

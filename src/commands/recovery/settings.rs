@@ -1,0 +1,70 @@
+//! `xebec cluster settings` and `xebec cluster promote`, through the API of a running master.
+
+use anyhow::{Context, Result, bail};
+use comfy_table::{Table, presets::NOTHING};
+use http::Request;
+use masters::settings::{Change, Listing, PATH};
+
+use crate::cli::ClusterArgs;
+use crate::cli::recovery::SettingsArgs;
+
+pub async fn run(mut cluster: ClusterArgs, args: SettingsArgs) -> Result<()> {
+    cluster.kubeconfig = args.kubeconfig;
+    let change = Change {
+        set: args.set.into_iter().collect(),
+        unset: args.unset.into_iter().collect(),
+    };
+    let request = match change.set.is_empty() && change.unset.is_empty() {
+        true => Request::get(PATH).body(Vec::new())?,
+        false => Request::post(PATH).body(serde_json::to_vec(&change)?)?,
+    };
+    let listing = ask(&cluster, request).await?;
+    match args.output.as_str() {
+        "json" => println!("{}", serde_json::to_string_pretty(&listing)?),
+        _ => print(&listing),
+    }
+    Ok(())
+}
+
+pub async fn promote(cluster: &ClusterArgs) -> Result<()> {
+    ask(
+        cluster,
+        Request::post(format!("{PATH}/promote")).body(Vec::new())?,
+    )
+    .await?;
+    println!("This cluster is not a copy any more. Keep the masters of the original switched off.");
+    Ok(())
+}
+
+async fn ask(cluster: &ClusterArgs, request: Request<Vec<u8>>) -> Result<Listing> {
+    match cluster.client().await?.request(request).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => {
+            bail!("this command needs a master of Xebec 0.4 or later")
+        }
+        Err(kube::Error::Api(status)) => bail!("{}", status.message),
+        response => response.context("the API does not respond"),
+    }
+}
+
+fn print(listing: &Listing) {
+    let mut table = Table::new();
+    table
+        .load_preset(NOTHING)
+        .set_header(["SETTING", "VALUE", "ORIGIN"]);
+    for setting in &listing.settings {
+        let value = Some(setting.value.as_str()).filter(|value| !value.is_empty());
+        table.add_row([&setting.name, value.unwrap_or("<none>"), &setting.origin]);
+    }
+    println!("{}", table.trim_fmt());
+    for setting in &listing.settings {
+        for (master, value) in &setting.ignored_flags {
+            println!(
+                "The flag --{}={value} of {master} has no effect.",
+                setting.name
+            );
+        }
+    }
+    if listing.copy {
+        println!("This cluster is a copy. If the original is lost, run `xebec cluster promote`.");
+    }
+}

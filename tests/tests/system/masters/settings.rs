@@ -1,0 +1,167 @@
+//! Cluster settings through a replacement and a restore, and in a copy. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Machine, Network, binary, contains, eventually, run, token, xebec};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const NODE: &str = r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "worker"},
+    "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.7"}]}}"#;
+
+fn prepare(network: &Network, last: u8, name: &str, flags: &str) -> Result<Machine> {
+    let flags = flags.split_whitespace().chain(["--disable-agent"]);
+    Machine::prepare(
+        binary()?,
+        network.host(last)?,
+        "server",
+        name,
+        &Vec::from_iter(flags.map(str::to_owned)),
+    )
+}
+
+fn start(master: &mut Machine) -> Result<()> {
+    master.spawn()?;
+    eventually("the master is ready", WAIT_TIMEOUT, || {
+        xebec(&master.kubeconfig(), &["status", "--check=api"])?;
+        let members = on(master, "member list")?;
+        ensure!(
+            !members.contains("learner") && !members.contains("<none>"),
+            "{members}"
+        );
+        Ok(())
+    })
+}
+
+/// The output of a command on that machine, with single spaces.
+fn on(master: &Machine, arguments: &str) -> Result<String> {
+    let mut command = master.host.command(binary()?);
+    command
+        .args(arguments.split_whitespace())
+        .env_remove("KUBECONFIG");
+    let printed = run(command.arg("--data-dir").arg(master.data_dir()), "")?.ok()?;
+    Ok(Vec::from_iter(printed.split_whitespace()).join(" "))
+}
+
+fn shows(master: &Machine, words: &str) -> Result<()> {
+    contains(&on(master, "cluster settings")?, words)
+}
+
+#[test]
+fn neither_a_replacement_nor_a_restore_changes_a_setting() -> Result<()> {
+    let (network, flags) = (
+        Network::new()?,
+        "--network-backend=vxlan --disable=local-storage",
+    );
+    let mut first = prepare(&network, 11, "first", flags)?;
+    start(&mut first)?;
+    let snapshot = on(&first, "snapshot save")?;
+    let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+    let join = format!(
+        "--join=https://{}:6443 --token={secret}",
+        first.host.address
+    );
+    for (last, flags) in [(12, flags), (13, "--service-node-port-range=100-200")] {
+        let mut second = prepare(&network, last, "second", &format!("{join} {flags}"))?;
+        start(&mut second)?;
+        shows(&second, "network-backend vxlan flags of first")?;
+        shows(&second, "service-node-port-range 30000-32767 default")?;
+        eventually("it is removed", WAIT_TIMEOUT, || {
+            on(&first, "member remove second")
+        })?;
+    }
+    ensure!(
+        first
+            .kubectl()?
+            .run("get storageclasses -o name")?
+            .is_empty()
+    );
+
+    on(&first, "cluster settings --set network-backend=routes")?;
+    for loses_its_store in [false, true] {
+        eventually("the master has the change", WAIT_TIMEOUT, || {
+            contains(
+                &std::fs::read_to_string(first.data_dir().join("server/cluster.json"))?,
+                "routes",
+            )
+        })?;
+        first.kill()?;
+        if loses_its_store {
+            std::fs::remove_dir_all(first.data_dir().join("server/store"))?;
+        }
+        on(&first, &format!("cluster restore {snapshot}"))?;
+        start(&mut first)?;
+        shows(&first, "network-backend routes")?;
+        shows(&first, "--network-backend=vxlan of first has no effect")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_copy_leaves_the_original_alone_until_it_is_promoted() -> Result<()> {
+    let network = Network::new()?;
+    let mut original = prepare(&network, 11, "original", "")?;
+    let [a, b, c, _] = original.host.address.octets();
+    let vip = format!("{a}.{b}.{c}.100");
+    original.arguments.push(format!("--api-vip={vip}"));
+    start(&mut original)?;
+    original
+        .kubectl()?
+        .run_with("create --validate=false -f -", NODE)?;
+    let knows_node = |master: &mut Machine| {
+        anyhow::Ok(
+            master
+                .kubectl()?
+                .run("get node worker -o wide")?
+                .contains("192.0.2.7"),
+        )
+    };
+    let snapshot = on(&original, "snapshot save")?;
+    let secret = std::fs::read_to_string(original.data_dir().join("server/token"))?;
+
+    let mut copy = prepare(&network, 12, "drill", &format!("--api-vip={vip}"))?;
+    for is_second_test in [false, true] {
+        if is_second_test {
+            copy.kill()?;
+        }
+        contains(
+            &on(
+                &copy,
+                &format!("cluster restore {snapshot} --token {secret}"),
+            )?,
+            "runs a copy",
+        )?;
+        start(&mut copy)?;
+        shows(&copy, "api-vip <none> restore as a copy")?;
+        ensure!(knows_node(&mut original)? && !knows_node(&mut copy)?);
+    }
+    contains(
+        &format!("{:?}", on(&copy, "cluster promote")),
+        "still responds",
+    )?;
+
+    let clone = prepare(&network, 13, "clone", "")?;
+    original.kill()?;
+    run(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .arg(original.data_dir().join("server"))
+            .arg(clone.data_dir()),
+        "",
+    )?
+    .ok()?;
+    start(&mut original)?;
+    contains(
+        &format!("{:?}", on(&clone, "cluster reset")),
+        "another process responds",
+    )?;
+
+    original.kill()?;
+    on(&copy, "cluster promote")?;
+    eventually("the copy has the address", WAIT_TIMEOUT, || {
+        contains(
+            &run(copy.host.command("ip").arg("address"), "")?.ok()?,
+            &vip,
+        )
+    })
+}
