@@ -2,6 +2,8 @@
 //!
 //! Upstream: `third_party/forked/golang/expansion`.
 
+use k8s_openapi::api::core::v1::Container;
+
 /// Replaces each `$(NAME)` that `lookup` knows; an unknown one stays, and `$$` is a literal `$`.
 pub(crate) fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
@@ -27,9 +29,17 @@ pub(crate) fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Str
     out
 }
 
+/// Expands with the literal values in the container's spec, as for exec probes. A variable with `valueFrom` is empty.
+pub(crate) fn expand_static(text: &str, container: &Container) -> String {
+    expand(text, |name| {
+        let variable = container.env.iter().flatten().rfind(|v| v.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use super::expand;
+    use super::*;
 
     #[test]
     fn references() {
@@ -44,5 +54,13 @@ mod tests {
         check("$$(A) $A $", "$(A) $A $");
         check("$(A", "$(A");
         check("a$$$(A)", "a$1");
+    }
+
+    #[test]
+    fn probes_see_the_literal_values() {
+        let env = serde_json::json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}, {"name": "B", "valueFrom": {}}]);
+        let container =
+            serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
+        assert_eq!(expand_static("$(A)/$(B)/$(C)", &container), "2//$(C)");
     }
 }

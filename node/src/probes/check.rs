@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::cri::Cri;
+use crate::kuberuntime::expand::expand_static;
 use crate::probes::http_get::{self, Target};
 
 /// How probes name themselves to the container.
@@ -37,7 +38,9 @@ pub(super) async fn check(
     limit: Duration,
 ) -> Outcome {
     if let Some(action) = &probe.exec {
-        return exec(cri, id, action.command.clone().unwrap_or_default(), limit).await;
+        let words = action.command.iter().flatten();
+        let command = words.map(|word| expand_static(word, container)).collect();
+        return exec(cri, id, command, limit).await;
     }
     if let Some(action) = &probe.http_get {
         return match Target::new(container, action, pod_ip) {
