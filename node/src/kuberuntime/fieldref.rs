@@ -5,11 +5,12 @@
 use std::sync::LazyLock;
 
 use corev1_helpers::quantity::{milli, value};
-use k8s_openapi::api::core::v1::{ObjectFieldSelector, Pod, ResourceFieldSelector};
+use k8s_openapi::api::core::v1::{
+    ObjectFieldSelector, Pod, ResourceFieldSelector, ResourceRequirements,
+};
 use regex::{Captures, Regex};
 
 use crate::pod::spec;
-use crate::resources;
 
 /// What of the node the downward API can show.
 #[derive(Debug, Clone, Default)]
@@ -122,22 +123,22 @@ pub(crate) fn resource(
     let (kind, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let per = if resource == "cpu" { 1000 } else { 1 };
     let in_units = if resource == "cpu" { milli } else { value };
-    let amount = |q| in_units(&q);
     let of_node = match resource {
         "cpu" => node.cpu_millis,
         "memory" => node.memory_bytes,
         "ephemeral-storage" => node.ephemeral_storage_bytes,
         _ => 0,
     };
+    let of_container = container.resources.as_ref();
+    let of_pod = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+    let of_pod = of_pod.filter(|_| matches!(resource, "cpu" | "memory"));
+    let limit = |of: Option<&ResourceRequirements>| {
+        Some(in_units(of?.limits.as_ref()?.get(resource)?)).filter(|limit| *limit > 0)
+    };
+    let request = || Some(in_units(of_container?.requests.as_ref()?.get(resource)?));
     let found = match kind {
-        // Without a limit the container may use all that the node has.
-        "limits" => resources::limit(&container, resource)
-            .map(amount)
-            .filter(|v| *v > 0)
-            .unwrap_or(of_node),
-        "requests" => resources::request(&container, resource)
-            .map(amount)
-            .unwrap_or(0),
+        "limits" => limit(of_container).or(limit(of_pod)).unwrap_or(of_node),
+        "requests" => request().or(limit(of_container)).unwrap_or(0),
         _ => return Err(unsupported()),
     };
     let divisor = selector.divisor.as_ref().map_or(0, in_units);
@@ -204,5 +205,19 @@ mod tests {
         ] {
             assert_eq!(quote(text), quoted);
         }
+    }
+
+    #[test]
+    fn the_limit_of_the_pod_comes_before_that_of_the_node() {
+        let limits = |memory| json!({"limits": {"memory": memory}});
+        let containers = json!([{"name": "a"}, {"name": "b", "resources": limits("32")}]);
+        let pod = json!({"spec": {"resources": limits("64"), "containers": containers}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let selector = ResourceFieldSelector {
+            resource: "limits.memory".into(),
+            ..Default::default()
+        };
+        let of = |name| resource(&pod, &selector, name, &NodeFields::default());
+        assert_eq!([of("a"), of("b")], [Ok("64".into()), Ok("32".into())]);
     }
 }
