@@ -40,7 +40,7 @@ pub(super) fn decide(
             _ => {
                 let ended = last.filter(|c| c.state == State::Exited);
                 let again = |c: &Container| {
-                    observed.is_replaced(c) || spec::restarts_after(pod, container, c.exit_code)
+                    observed.has_successor(c) || spec::restarts_after(pod, container, c.exit_code)
                 };
                 if ended.is_none_or(again) {
                     alive = true;
@@ -69,8 +69,7 @@ fn reason_to_kill(
         (_, Some(false)) => (KillReason::LivenessProbe, "liveness"),
         _ => return None,
     };
-    // The runtime reports a killed process's exit as a failure.
-    let again = if spec::restarts_after(pod, container, 137) {
+    let again = if spec::restarts_when_unhealthy(pod, container) {
         ", will be restarted"
     } else {
         ""

@@ -96,7 +96,7 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
         .iter()
         .any(|c| match observed.latest(&c.name) {
             Some(last) if last.state == State::Exited => {
-                observed.is_before_restart(last) || spec::restarts_after(pod, c, last.exit_code)
+                observed.has_successor(last) || spec::restarts_after(pod, c, last.exit_code)
             }
             Some(_) => spec::restart_policy(pod) != "Never",
             None => true,

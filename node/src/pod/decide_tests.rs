@@ -298,3 +298,11 @@ fn one_exit_restarts_all_containers_once() {
     check("i 0 1, s running 1, a 0 1, b 0 1", "finish");
     check("i 1 1, s 137 0, a 1 0, b 137 0", "finish");
 }
+
+#[test]
+fn a_hung_container_that_exits_with_0_is_restarted() {
+    let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));
+    let mut ended = observed(&["a 0"]);
+    ended.unhealthy.insert("id-a".into());
+    assert_eq!(text(&decide(&spec, &ended, at(101))), "start a 1");
+}

@@ -82,14 +82,7 @@ impl Worker {
                     name,
                     reason,
                     message,
-                } => {
-                    let grace = self.grace(pod, &name, reason);
-                    let dead = self.kill(pod, &id, &name, grace, &message).await;
-                    if dead && reason == KillReason::Changed {
-                        self.observed.replaced.insert(id);
-                    }
-                    dead
-                }
+                } => self.kill_to_restart(pod, id, &name, reason, &message).await,
                 Action::Resize => self.resize(pod).await,
                 Action::Start {
                     name,
@@ -108,6 +101,28 @@ impl Worker {
             };
         }
         acted
+    }
+
+    /// The restart is decided before the kill: a hung process may well exit with 0 on SIGTERM.
+    async fn kill_to_restart(
+        &mut self,
+        pod: &Pod,
+        id: String,
+        name: &str,
+        reason: KillReason,
+        message: &str,
+    ) -> bool {
+        let restarts =
+            spec::container(pod, name).is_some_and(|c| spec::restarts_when_unhealthy(pod, c));
+        match reason {
+            KillReason::Changed => self.observed.replaced.insert(id.clone()),
+            KillReason::LivenessProbe | KillReason::StartupProbe if restarts => {
+                self.observed.unhealthy.insert(id.clone())
+            }
+            _ => false,
+        };
+        let grace = self.grace(pod, name, reason);
+        self.kill(pod, &id, name, grace, message).await
     }
 
     fn report_result(&self, what: &str, result: Result<(), tonic::Status>) -> bool {

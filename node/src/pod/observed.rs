@@ -160,6 +160,8 @@ pub(crate) struct Observed {
     pub(crate) resize: Resize,
     /// Ids of containers that were ended for a change in their spec: others follow them, whatever the pod's policy.
     pub(crate) replaced: BTreeSet<String>,
+    /// Ids of containers that were killed for a failed probe, and that are restarted whatever their exit code.
+    pub(crate) unhealthy: BTreeSet<String>,
     /// How often all containers were restarted together, a restart that is under way included.
     pub(crate) pod_restarts: u32,
     /// Ids of sandboxes that this worker has stopped. One that died by itself still has its address.
@@ -182,6 +184,11 @@ impl Observed {
     /// Whether the container ended only to be replaced.
     pub(crate) fn is_replaced(&self, container: &Container) -> bool {
         self.replaced.contains(&container.id) || self.is_before_restart(container)
+    }
+
+    /// Whether the agent has killed the container in order to start it again.
+    pub(crate) fn has_successor(&self, container: &Container) -> bool {
+        self.is_replaced(container) || self.unhealthy.contains(&container.id)
     }
 
     /// Whether all containers were restarted since this one was created.

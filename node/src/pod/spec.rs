@@ -178,6 +178,12 @@ pub(crate) fn restarts_after(pod: &Pod, container: &core::Container, exit_code: 
         }
 }
 
+/// Whether a container that is killed for a failed probe starts again. Its exit code does not matter.
+pub(crate) fn restarts_when_unhealthy(pod: &Pod, container: &core::Container) -> bool {
+    let policy = container.restart_policy.as_deref();
+    policy.unwrap_or(restart_policy(pod)) != "Never"
+}
+
 /// The grace period that the pod was deleted with or asks for, in seconds.
 pub(crate) fn grace_period_seconds(pod: &Pod) -> i64 {
     pod.metadata

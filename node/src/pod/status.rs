@@ -290,7 +290,7 @@ fn states(
     let waiting = observed.waiting.get(&container.name).filter(|_| !ended);
     // Ephemeral containers take no part in a restart of all.
     let is_replaced =
-        |c: &Container| observed.is_replaced(c) && spec::container(pod, &c.name).is_some();
+        |c: &Container| observed.has_successor(c) && spec::container(pod, &c.name).is_some();
     match latest {
         Some(c) if c.state == State::Running => {
             let running = ContainerStateRunning {

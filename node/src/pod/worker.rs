@@ -303,6 +303,8 @@ impl Worker {
             Ok((sandboxes, containers)) => {
                 let is_there = |id: &String| sandboxes.iter().any(|s| s.id == *id);
                 self.observed.stopped.retain(is_there);
+                let is_listed = |id: &String| containers.iter().any(|c| c.id == *id);
+                self.observed.unhealthy.retain(is_listed);
                 self.observed.sandboxes = sandboxes;
                 self.observed.containers = containers;
                 self.observed.probes = self.probes.results();
