@@ -32,6 +32,7 @@ pub(crate) mod status;
 mod status_writer;
 mod terminate;
 pub(crate) mod termination;
+mod volume_task;
 mod worker;
 
 pub(crate) use termination::{Disruption, Termination};

@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::StreamExt;
-use futures::future::{join3, try_join_all};
+use futures::future::{join_all, join3};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
@@ -225,7 +225,9 @@ impl Volumes {
             })
         });
         let mut mounted = Mounted::default();
-        for (name, ready) in try_join_all(set_up).await? {
+        // A volume that fails does not keep the others from being refreshed.
+        for result in join_all(set_up).await {
+            let (name, ready) = result?;
             if ready.is_device {
                 mounted.devices.insert(name.clone());
             }

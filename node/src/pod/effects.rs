@@ -56,11 +56,8 @@ impl StartError {
 }
 
 impl Worker {
-    /// Sets up volumes if need be, then takes the steps; true if something was done.
+    /// Takes the steps; true if something was done.
     pub(super) async fn effects(&mut self, pod: &Arc<Pod>, steps: Vec<Action>) -> bool {
-        let Some(sources) = self.prepare(pod).await else {
-            return false;
-        };
         let mut acted = false;
         for step in steps {
             acted |= match step {
@@ -89,7 +86,7 @@ impl Worker {
                     restart_count,
                     crashed_at,
                 } => {
-                    let start = self.start(pod, &sources, &name, restart_count, crashed_at);
+                    let start = self.start(pod, &name, restart_count, crashed_at);
                     let started = start.await;
                     // One at a time: the status reports each as soon as it runs. But those that restart together start together.
                     if !restart_all::has_rule(pod) {
@@ -132,35 +129,9 @@ impl Worker {
         result.is_ok()
     }
 
-    /// The pod's cgroup, objects and volumes.
-    async fn prepare(&mut self, pod: &Pod) -> Option<Sources> {
-        let fields = self.shared.fields(pod, self.observed.ready_sandbox());
-        let sources = match self.shared.sources.get(pod).await {
-            Ok(sources) => sources,
-            Err(error) => return self.mount_failed(pod, "FailedMount", error.to_string()),
-        };
-        match self.shared.volumes.set_up(pod, &sources, &fields).await {
-            Ok(mounted) => self.mounted = Some(mounted),
-            Err(error) => return self.mount_failed(pod, error.reason, error.message),
-        }
-        Some(sources)
-    }
-
-    fn mount_failed(
-        &mut self,
-        pod: &Pod,
-        reason: &'static str,
-        message: String,
-    ) -> Option<Sources> {
-        self.shared.recorder.warning(pod, None, reason, message);
-        self.failed();
-        None
-    }
-
     async fn start(
         &mut self,
         pod: &Arc<Pod>,
-        sources: &Sources,
         name: &str,
         restart_count: u32,
         crashed_at: Option<Timestamp>,
@@ -177,6 +148,14 @@ impl Worker {
             self.observed.backoff.insert(name.into(), next);
         }
         let started = async {
+            if let Some(task) = &self.volumes {
+                if restart_count > 0 {
+                    task.refresh(pod);
+                }
+                task.refreshed().await;
+            }
+            let sources = self.shared.sources.get(pod).await;
+            let sources = &sources.map_err(StartError::config)?;
             self.wait_for_network_policies(pod).await?;
             self.try_start(pod, &container, sources, restart_count)
                 .await
@@ -297,7 +276,7 @@ impl Worker {
     ) -> Result<cri::ContainerConfig, ConfigError> {
         let target_id = self.target_id(pod, &container.name)?;
         let fields = self.shared.fields(pod, self.observed.ready_sandbox());
-        let mounted = self.mounted.clone().unwrap_or_default();
+        let mounted = self.mounted().unwrap_or_default();
         let environment = environment(pod, container, sources, &fields, &mounted.paths)?;
         let devices = mounts::devices(container, &mounted)?;
         let groups = mounted.groups.iter().copied().collect();

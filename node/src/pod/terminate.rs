@@ -148,7 +148,9 @@ impl Worker {
         if !self.stop_all(pod, grace, false).await {
             return self.kill_later();
         }
-        self.mounted = None;
+        if let Some(task) = self.volumes.take() {
+            task.stop().await;
+        }
         if let Err(error) = self.shared.volumes.unmount(spec::uid(pod)).await {
             tracing::warn!(%error, "failed to unmount the pod's volumes");
         }
@@ -300,7 +302,9 @@ impl Worker {
         self.shared.policy_gate.remove(uid);
         self.shared.allocations.remove(uid);
         self.shared.sources.unregister(uid);
-        self.mounted = None;
+        if let Some(task) = self.volumes.take() {
+            task.stop().await;
+        }
         self.shared.cgroups.remove_pod(uid).await;
         self.shared.update_qos_cgroups();
         let images = self.shared.image_volumes.tear_down(uid).await;

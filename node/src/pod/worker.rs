@@ -22,6 +22,7 @@ use super::sandbox::Isolation;
 use super::status_writer::StatusWriter;
 use super::terminate::KillRetry;
 use super::termination::Records;
+use super::volume_task::VolumeTask;
 use super::{Termination, checkpoint, restart_all, spec, status};
 use crate::admission::Rejection;
 use crate::images::pull::PullBackoff;
@@ -33,7 +34,7 @@ use crate::volumes::Mounted;
 
 /// Wait after the runtime did not respond.
 const RUNTIME_RETRY: SignedDuration = SignedDuration::from_secs(2);
-/// First wait after a volume or sandbox could not be made.
+/// First wait after the sandbox could not be made.
 const FIRST_RETRY: SignedDuration = SignedDuration::from_millis(500);
 /// The longest such wait.
 const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
@@ -134,7 +135,9 @@ pub(crate) struct Worker {
     /// Where that is to be recorded; None once it is, and for a static pod, which starts again with the agent.
     pub(super) records: Option<Records>,
     pub(super) pulls: PullBackoff,
-    pub(super) mounted: Option<Mounted>,
+    pub(super) volumes: Option<VolumeTask>,
+    /// Whether something has changed that a volume may show.
+    pub(super) volumes_are_stale: bool,
     /// How the pod is kept apart from its node, once that is known.
     pub(super) isolation: Option<Isolation>,
     /// Starts that must wait for another reason than a crash, by container.
@@ -147,7 +150,7 @@ pub(crate) struct Worker {
     pub(super) resize_at: Option<Timestamp>,
     /// Crash holds already reported, by container.
     reported_backoffs: BTreeMap<String, Timestamp>,
-    /// When a volume or the sandbox may be tried again, and how long to wait after that.
+    /// When the sandbox may be tried again, and how long to wait after that.
     pub(super) retry: Option<(Timestamp, SignedDuration)>,
 }
 
@@ -183,7 +186,8 @@ impl Worker {
             termination: None,
             records: (!spec::is_static(&pod)).then(|| Records::new(&shared.config.data_dir)),
             pulls: PullBackoff::default(),
-            mounted: None,
+            volumes: None,
+            volumes_are_stale: false,
             isolation: None,
             not_before: BTreeMap::new(),
             kill_retry: None,
@@ -230,7 +234,7 @@ impl Worker {
                 }
                 () = self.wakers.runtime.notified() => {}
                 () = self.wakers.objects.notified() => {
-                    self.mounted = None;
+                    self.volumes_are_stale = true;
                     self.retry = None;
                     // What failed for want of the object may be tried at once.
                     self.not_before.clear();
@@ -245,7 +249,7 @@ impl Worker {
     async fn round(&mut self) -> Next {
         if self.desired.has_changed().unwrap_or(false) {
             // Labels and annotations may be in a volume.
-            (self.mounted, self.is_saved) = (None, false);
+            (self.volumes_are_stale, self.is_saved) = (true, false);
         }
         let desired = self.desired.borrow_and_update().clone();
         self.follow(&desired);
@@ -391,8 +395,26 @@ impl Worker {
             return self.finish(pod).await;
         }
         self.save(requested);
+        self.sync_volumes(pod);
         self.act(pod, steps, now, [wake_at, end.map(|(at, ..)| at)])
             .await
+    }
+
+    fn sync_volumes(&mut self, pod: &Arc<Pod>) {
+        let is_stale = std::mem::take(&mut self.volumes_are_stale);
+        match self.volumes.as_ref().filter(|task| !task.has_panicked()) {
+            Some(task) if is_stale => task.refresh(pod),
+            Some(_) => {}
+            None => {
+                let (shared, worker) = (self.shared.clone(), self.wakers.runtime.clone());
+                self.volumes = Some(VolumeTask::start(shared, pod.clone(), worker));
+            }
+        }
+    }
+
+    /// The pod's volumes, once all have been mounted.
+    pub(super) fn mounted(&self) -> Option<Arc<Mounted>> {
+        self.volumes.as_ref()?.mounted()
     }
 
     /// Tells the node's network where the pod is.
@@ -436,13 +458,7 @@ impl Worker {
         let mut acted = false;
         // What cannot be done now must be tried again, whatever else comes.
         let unfinished = (!steps.is_empty()).then_some(now + RUNTIME_RETRY);
-        // A volume whose object changed, or whose token gets old, is refreshed although nothing starts.
-        let stale = self
-            .mounted
-            .as_ref()
-            .is_none_or(|m| m.refresh_at.is_some_and(|t| t <= now));
-        let may_retry = self.retry.is_none_or(|(at, _)| at <= now);
-        if may_retry && (stale || !steps.is_empty()) {
+        if !steps.is_empty() {
             let mut ending = self.desired.clone();
             tokio::select! {
                 biased;
@@ -453,13 +469,12 @@ impl Worker {
         if acted {
             return Next::Again;
         }
-        let refresh_at = self.mounted.as_ref().and_then(|m| m.refresh_at);
-        let retry_at = self.retry.map(|(at, _)| at);
+        let retry_at = self.retry.map(|(at, _)| at).filter(|at| *at > now);
         let earliest = self.not_before.values().copied().filter(|t| *t > now).min();
         Next::Wait(
             wake_at
                 .into_iter()
-                .chain([refresh_at, retry_at, earliest, unfinished])
+                .chain([retry_at, earliest, unfinished])
                 .flatten()
                 .min(),
         )
@@ -493,6 +508,9 @@ impl Worker {
                     }
                     self.observed.waiting.insert(name, waiting);
                 }
+                Action::Start { .. } | Action::CreateSandbox { .. } if self.mounted().is_none() => {
+                }
+                Action::CreateSandbox { .. } if self.retry.is_some_and(|(at, _)| at > now) => {}
                 Action::Start { ref name, .. }
                     if self.not_before.get(name).is_some_and(|t| *t > now) => {}
                 Action::Resize if self.resize_at.is_some_and(|t| t > now) => {
@@ -512,7 +530,7 @@ impl Worker {
             .retain(|name, _| !running.contains(name));
     }
 
-    /// Records that a volume or the sandbox failed, and waits longer each time.
+    /// Records that the sandbox failed, and waits longer each time.
     pub(super) fn failed(&mut self) {
         let delay = self
             .retry

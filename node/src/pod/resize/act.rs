@@ -86,6 +86,7 @@ impl Worker {
             }
         });
         self.observed.resize.in_progress = None;
+        self.volumes_are_stale = true;
         self.observed.resize.error = None;
         let message = event("Pod resize completed", pod, generation, None);
         let recorder = &self.shared.recorder;
