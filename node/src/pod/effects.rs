@@ -20,7 +20,7 @@ use super::observed::{Container as Seen, State, Waiting};
 use super::restart_all;
 use super::sandbox::Isolation;
 use super::spec;
-use super::worker::Worker;
+use super::worker::{Worker, unless_stopping};
 use crate::images::pull::ImageRequest;
 use crate::kuberuntime::container_config::{Inputs, container_config, log_path};
 use crate::kuberuntime::env::{Sources, environment};
@@ -60,9 +60,13 @@ impl Worker {
     pub(super) async fn effects(&mut self, pod: &Arc<Pod>, steps: Vec<Action>) -> bool {
         let mut acted = false;
         for step in steps {
+            if self.desired.borrow().stopping() {
+                return true;
+            }
             acted |= match step {
                 Action::CreateSandbox { attempt } => {
-                    self.prepare_devices(pod).await && self.create_sandbox(pod, attempt).await
+                    let devices = unless_stopping(self.desired.clone(), self.prepare_devices(pod));
+                    devices.await == Some(true) && self.create_sandbox(pod, attempt).await
                 }
                 Action::StopSandbox { id } => {
                     let stopped = self.shared.cri.stop_sandbox(&id).await;
@@ -119,7 +123,8 @@ impl Worker {
             _ => false,
         };
         let grace = self.grace(pod, name, reason);
-        self.kill(pod, &id, name, grace, message).await
+        let kill = self.kill(pod, &id, name, grace, message);
+        unless_stopping(self.desired.clone(), kill).await != Some(false)
     }
 
     fn report_result(&self, what: &str, result: Result<(), tonic::Status>) -> bool {
@@ -147,20 +152,13 @@ impl Worker {
             );
             self.observed.backoff.insert(name.into(), next);
         }
-        let started = async {
-            if let Some(task) = &self.volumes {
-                if restart_count > 0 {
-                    task.refresh(pod);
-                }
-                task.refreshed().await;
+        if let Some(task) = &self.volumes {
+            if restart_count > 0 {
+                task.refresh(pod);
             }
-            let sources = self.shared.sources.get(pod).await;
-            let sources = &sources.map_err(StartError::config)?;
-            self.wait_for_network_policies(pod).await?;
-            self.try_start(pod, &container, sources, restart_count)
-                .await
-        };
-        match started.await {
+            task.refreshed().await;
+        }
+        match self.try_start(pod, &container, restart_count).await {
             Ok(()) => {
                 self.observed.waiting.remove(name);
                 self.not_before.remove(name);
@@ -200,33 +198,36 @@ impl Worker {
         &mut self,
         pod: &Arc<Pod>,
         container: &Container,
-        sources: &Sources,
         restart_count: u32,
     ) -> Result<(), StartError> {
-        let (sandbox_id, attempt) = match self.observed.ready_sandbox() {
-            Some(sandbox) => (sandbox.id.clone(), sandbox.attempt),
-            None => {
-                return Err(StartError::new(
-                    "CreateContainerError",
-                    "the pod has no sandbox".into(),
-                ));
-            }
+        let Some(ready) = self.observed.ready_sandbox() else {
+            let message = "the pod has no sandbox".into();
+            return Err(StartError::new("CreateContainerError", message));
         };
-        let isolation = self.isolate(pod).await;
-        let isolation = isolation.map_err(StartError::config)?;
-        let sandbox = self.sandbox_config(pod, attempt, &isolation);
+        let (sandbox_id, attempt, desired) =
+            (ready.id.clone(), ready.attempt, self.desired.clone());
+        let waits = async {
+            let sources = self.shared.sources.get(pod).await;
+            let sources = sources.map_err(StartError::config)?;
+            self.wait_for_network_policies(pod).await?;
+            let isolation = self.isolate(pod).await.map_err(StartError::config)?;
+            let sandbox = self.sandbox_config(pod, attempt, &isolation);
+            let images = self.image_volumes(pod, container, &sources, &sandbox, &isolation);
+            let images = images.await?;
+            let request = ImageRequest::by_container(container);
+            let image = self.pull(pod, request, &sources, sandbox.clone()).await?;
+            Ok::<_, StartError>((sources, isolation, sandbox, images, image))
+        };
+        let Some(prepared) = unless_stopping(desired, waits).await else {
+            return Ok(());
+        };
+        let (sources, isolation, sandbox, images, image) = prepared?;
         let log_directory = sandbox.log_directory.clone();
-        let images = self.image_volumes(pod, container, sources, &sandbox, &isolation);
-        let images = images.await?;
-        let image_request = ImageRequest::by_container(container);
-        let image = self
-            .pull(pod, image_request, sources, sandbox.clone())
-            .await?;
         let config = self
             .container_config(
                 pod,
                 container,
-                sources,
+                &sources,
                 image,
                 images,
                 restart_count,
@@ -261,7 +262,8 @@ impl Worker {
         if let Err(error) = logs::link(namespace, pod_name, &container.name, &id, &log) {
             tracing::debug!(%error, "failed to symlink a container log");
         }
-        self.post_start(pod, container, &id).await
+        let hook = unless_stopping(self.desired.clone(), self.post_start(pod, container, &id));
+        hook.await.unwrap_or(Ok(()))
     }
 
     async fn container_config(

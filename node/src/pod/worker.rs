@@ -79,7 +79,7 @@ impl Desired {
     }
 
     /// Whether nothing of the pod may start.
-    fn stopping(&self) -> bool {
+    pub(super) fn stopping(&self) -> bool {
         self.ending() || self.termination.is_some() || self.suspension.is_some()
     }
 }
@@ -447,7 +447,7 @@ impl Worker {
         deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
     }
 
-    /// Takes the steps, unless the pod starts terminating meanwhile.
+    /// Takes the steps, and says when to look again.
     async fn act(
         &mut self,
         pod: &Arc<Pod>,
@@ -455,18 +455,9 @@ impl Worker {
         now: Timestamp,
         wake_at: [Option<Timestamp>; 2],
     ) -> Next {
-        let mut acted = false;
         // What cannot be done now must be tried again, whatever else comes.
         let unfinished = (!steps.is_empty()).then_some(now + RUNTIME_RETRY);
-        if !steps.is_empty() {
-            let mut ending = self.desired.clone();
-            tokio::select! {
-                biased;
-                _ = ending.wait_for(Desired::stopping) => return Next::Again,
-                ok = self.effects(pod, steps) => acted = ok,
-            }
-        }
-        if acted {
+        if self.effects(pod, steps).await {
             return Next::Again;
         }
         let retry_at = self.retry.map(|(at, _)| at).filter(|at| *at > now);
@@ -544,4 +535,17 @@ fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     let start = status.start_time.as_ref()?;
     start.0.checked_add(SignedDuration::from_secs(seconds)).ok()
+}
+
+/// Abandons a wait when the pod has to stop. A call that creates something must never go through here: the runtime would leave a
+/// shim, a mount or a cgroup that it does not list.
+pub(super) async fn unless_stopping<T>(
+    mut desired: watch::Receiver<Desired>,
+    wait: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        _ = desired.wait_for(Desired::stopping) => None,
+        result = wait => Some(result),
+    }
 }
