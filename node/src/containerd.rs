@@ -13,6 +13,7 @@ mod dir_watch;
 mod drop_ins;
 mod fingerprint;
 mod handlers;
+mod leaked_shims;
 mod log_file;
 mod process;
 #[cfg(test)]
@@ -34,6 +35,7 @@ pub use ctr::client_environment;
 pub(crate) use ctr::ctr;
 pub(crate) use dir_watch::DirWatch;
 use health::{Check, Health};
+pub(crate) use leaked_shims::sweep_shims;
 use parking_lot::Mutex;
 pub(crate) use recovery::{delete_task, has_leaked_task};
 pub(crate) use snapshotter::has_overlayfs;

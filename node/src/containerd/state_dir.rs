@@ -24,7 +24,7 @@ const LEGACY_DIR: &str = "containerd/state";
 /// One directory for each container with a process.
 const BUNDLES: &str = "io.containerd.runtime.v2.task/k8s.io";
 /// runc has its own state under each container's id.
-const RUNC_STATE: &str = "/run/containerd/runc/k8s.io";
+pub(super) const RUNC_STATE: &str = "/run/containerd/runc/k8s.io";
 
 /// The path under `/run` and the legacy one. Each agent's directory has its own, however its path is spelled.
 pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {

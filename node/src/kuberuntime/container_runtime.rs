@@ -113,6 +113,7 @@ impl Runtime {
             let containerd = containerd.clone();
             async move { containerd.run().await }
         });
+        self.spawn(tasks, stop, "shim-sweep", crate::containerd::sweep_shims);
         let agent_dir = images.agent_dir.clone();
         if has_own_leases {
             self.spawn(tasks, stop, "address-leases", move |cri| {

@@ -9,6 +9,7 @@ mod driver;
 pub(super) mod enforce;
 mod limit;
 mod name;
+mod orphans;
 mod private_socket;
 mod settings;
 mod systemd;

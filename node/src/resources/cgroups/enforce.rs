@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which sets the limits once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::limit::Limit;
 use super::{Cgroup, CgroupError, Cgroups, Driver};
 use crate::agent::tasks::Tasks;
+use crate::pod::spec;
 use crate::resources::pod_resources;
 use crate::shared::Shared;
 
@@ -35,6 +37,7 @@ pub(crate) async fn run(shared: Arc<Shared>, tasks: Tasks) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut was_postponed = false;
+    let mut orphans = BTreeSet::new();
     loop {
         let is_due = tokio::select! {
             _ = ticks.tick() => true,
@@ -46,6 +49,9 @@ pub(crate) async fn run(shared: Arc<Shared>, tasks: Tasks) {
         if !is_due {
             continue;
         }
+        let known = allocations.pods();
+        let is_known = |uid: &str| known.iter().any(|pod| spec::uid(pod) == uid);
+        orphans = cgroups.remove_orphans(is_known, &orphans).await;
         let of_pods = cgroups.restore_pods(|| allocations.pods()).await;
         let is_postponed = matches!(of_all, Err(CgroupError::InUse { .. }));
         match of_all {

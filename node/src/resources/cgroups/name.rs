@@ -8,7 +8,7 @@ use super::Driver;
 use crate::pod::spec;
 use crate::resources::{QosClass, qos_class};
 
-const CLASSES: [QosClass; 3] = [
+pub(super) const CLASSES: [QosClass; 3] = [
     QosClass::Guaranteed,
     QosClass::Burstable,
     QosClass::BestEffort,
