@@ -1,62 +1,38 @@
 //! The event recorder: `Event` objects about other objects, as `kubectl describe` shows them.
 //!
-//! Recording never waits and never fails the caller: `correlator` aggregates occurrences into series, and `sink` writes these.
+//! Recording never waits and never fails the caller: `event_recorder` aggregates occurrences, and writes them through `sink`.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/record`.
 
-mod correlator;
 mod sink;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use event_recorder::{EventType, Occurrence, Options, Recorder};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
-use parking_lot::Mutex;
 
 use crate::client::{Client, Kind};
-use crate::queue::WorkQueue;
-use correlator::{Correlator, Observed, Occurrence};
-use sink::{DROPPED, QUEUE_FULL, Sink};
-
-/// Normal or Warning.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum EventType {
-    Normal,
-    Warning,
-}
-
-impl EventType {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Normal => "Normal",
-            Self::Warning => "Warning",
-        }
-    }
-}
+use sink::ClientSink;
 
 /// Records events in the name of one component. Cheap to clone.
 #[derive(Clone)]
-pub struct EventRecorder(Arc<CloseOnDrop>);
-
-struct CloseOnDrop(Arc<Sink>);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.queue.close();
-    }
-}
+pub struct EventRecorder(Recorder);
 
 impl EventRecorder {
     /// Starts the sending task; it ends when the last clone of the recorder is dropped.
     pub fn start(client: Client, component: &'static str) -> Self {
-        let sink = Arc::new(Sink {
-            client,
+        let options = Options {
             component,
-            correlator: Mutex::new(Correlator::new()),
-            queue: WorkQueue::new(),
-        });
-        tokio::spawn(sink.clone().run());
-        Self(Arc::new(CloseOnDrop(sink)))
+            host: None,
+            // As many as the scheduler has bindings under way, each of which causes an event.
+            concurrency: 64,
+            retry_delay: Duration::from_secs(1),
+        };
+        let (recorder, writer) = Recorder::new(Box::new(ClientSink::new(client)), options);
+        tokio::spawn(writer.run());
+        Self(recorder)
     }
 
     /// Records that `reason` (one CamelCase word) happened to `object`.
@@ -104,14 +80,9 @@ impl EventRecorder {
             event_type,
             reason: reason.into(),
             message: message.into(),
+            annotations: None,
             at: Timestamp::now(),
         };
-        let sink = &self.0.0;
-        let observed = sink.correlator.lock().observe(occurrence);
-        match observed {
-            Observed::WriteAfter(id, delay) => sink.queue.add_after(id, delay),
-            Observed::Counted => {}
-            Observed::QueueFull => DROPPED.with([QUEUE_FULL]).inc(),
-        }
+        self.0.record(occurrence);
     }
 }

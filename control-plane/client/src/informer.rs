@@ -20,12 +20,12 @@ use std::sync::Arc;
 
 use api_machinery::scan;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use lru_cache::Lru;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use crate::client::Kind;
 use crate::label_index::Label;
-use crate::lru::Lru;
 use crate::panics::Panics;
 use crate::read::read;
 pub use factory::Informers;

@@ -17,7 +17,6 @@ mod events;
 pub mod fake;
 mod informer;
 mod label_index;
-mod lru;
 mod memoized;
 mod panics;
 mod queue;
@@ -30,7 +29,8 @@ pub use client::{
     Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict,
     is_invalid, is_not_found,
 };
-pub use events::{EventRecorder, EventType};
+pub use event_recorder::EventType;
+pub use events::EventRecorder;
 pub use informer::{Change, Informer, Informers, ObjectKey, PartialMetadata, Summaries, Summary};
 pub use label_index::{Label, LabelIndex, SelectorIndex, label_pairs, shrink};
 pub use memoized::Memoized;

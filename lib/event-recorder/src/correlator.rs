@@ -9,12 +9,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use foldhash::HashMap;
-use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use lru_cache::Lru;
 
-use super::EventType;
-use crate::label_index::shrink;
-use crate::lru::Lru;
+use crate::Occurrence;
 
 /// Events that may wait to be written.
 const PENDING_LIMIT: usize = 20_000;
@@ -33,14 +31,6 @@ const BURST: u32 = 25;
 
 /// The hash of what the occurrences of one event have in common.
 pub(super) type SeriesId = u64;
-
-pub(super) struct Occurrence {
-    pub regarding: ObjectReference,
-    pub event_type: EventType,
-    pub reason: String,
-    pub message: String,
-    pub at: Timestamp,
-}
 
 #[derive(Clone, Copy)]
 pub(super) struct Series {
@@ -139,12 +129,14 @@ impl Correlator {
             reason,
             message,
             at,
+            ..
         } = occurrence;
         let object = (
             &regarding.kind,
             &regarding.namespace,
             &regarding.name,
             &regarding.uid,
+            &regarding.field_path,
         );
         let group = self.hasher.hash_one((object, event_type, reason));
         let own = self.hasher.hash_one((group, message));
@@ -162,7 +154,9 @@ impl Correlator {
     /// Later occurrences need another write.
     pub fn take(&mut self, id: SeriesId) -> Option<Box<Write>> {
         let write = self.pending.remove(&id)?;
-        shrink(&mut self.pending);
+        if self.pending.is_empty() {
+            self.pending.shrink_to_fit();
+        }
         let series = Series {
             last: write.latest.at,
             writes: write.series.writes.saturating_add(1),
@@ -179,7 +173,10 @@ impl Correlator {
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::ObjectReference;
+
     use super::*;
+    use crate::EventType;
 
     fn occurrence(object: usize, message: usize, minute: i64) -> Occurrence {
         Occurrence {
@@ -190,6 +187,7 @@ mod tests {
             event_type: EventType::Normal,
             reason: "Created".into(),
             message: message.to_string(),
+            annotations: None,
             at: Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute),
         }
     }

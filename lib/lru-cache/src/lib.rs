@@ -5,7 +5,7 @@ use std::hash::Hash;
 use foldhash::HashMap;
 
 /// Values with weights, in two generations.
-pub(crate) struct Lru<K, V> {
+pub struct Lru<K, V> {
     young: HashMap<K, (V, usize)>,
     old: HashMap<K, (V, usize)>,
     young_weight: usize,

@@ -1,0 +1,95 @@
+//! The Event recorder of the control plane and the node agent. Recording never waits and never fails the caller: `correlator`
+//! aggregates occurrences into series, and `writer` writes these to a [`Sink`]. It must not know how the API is reached.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/record`.
+
+mod correlator;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::{Event, ObjectReference};
+use k8s_openapi::jiff::Timestamp;
+use serde_json::Value;
+
+pub use writer::{DROP_REASONS, Writer};
+
+/// Normal or Warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum EventType {
+    Normal,
+    Warning,
+}
+
+impl EventType {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Normal => "Normal",
+            Self::Warning => "Warning",
+        }
+    }
+}
+
+/// Something that happened to an object.
+pub struct Occurrence {
+    pub regarding: ObjectReference,
+    pub event_type: EventType,
+    /// One CamelCase word.
+    pub reason: String,
+    pub message: String,
+    pub annotations: Option<BTreeMap<String, String>>,
+    pub at: Timestamp,
+}
+
+/// Why the API did not accept a write.
+pub struct WriteError {
+    /// The HTTP status code; none if there was no response.
+    pub code: Option<u16>,
+    pub message: String,
+}
+
+/// The API, as far as Events need it.
+#[async_trait]
+pub trait Sink: Send + Sync {
+    async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError>;
+    /// Applies a JSON merge patch.
+    async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError>;
+    /// Occurrences were lost, for one of [`DROP_REASONS`].
+    fn dropped(&self, reason: &'static str, occurrences: u64);
+}
+
+/// Who reports, and how fast.
+pub struct Options {
+    pub component: &'static str,
+    pub host: Option<String>,
+    /// The number of writes in flight. With one, new Events are written in the order in which they occurred.
+    pub concurrency: usize,
+    pub retry_delay: Duration,
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Recorder(Arc<CloseOnDrop>);
+
+struct CloseOnDrop(Arc<Writer>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Recorder {
+    /// Nothing is written until the caller runs the [`Writer`].
+    pub fn new(sink: Box<dyn Sink>, options: Options) -> (Self, Arc<Writer>) {
+        let writer = Arc::new(Writer::new(sink, options));
+        (Self(Arc::new(CloseOnDrop(writer.clone()))), writer)
+    }
+
+    pub fn record(&self, occurrence: Occurrence) {
+        self.0.0.observe(occurrence);
+    }
+}
